@@ -1,8 +1,6 @@
 //! Leases on real nodes: through leaders, followers and nodes without a replica, across a failover, without a quorum,
 //! and in a full keyspace.
 
-mod slow;
-
 use std::time::{Duration, Instant};
 
 use holdfast_client::proto::v1::KeyspaceSettings;
@@ -22,7 +20,7 @@ use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
 use crate::{
     crashes::steps::{ensure, until_ok},
-    harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, run, until},
+    harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, run, run_alone, until},
     protocol::requests::{assert_refused, delete_request, in_keyspace, range_request, txn_request},
 };
 
@@ -207,72 +205,6 @@ fn every_kind_of_node_answers_every_call_as_etcd_does() {
     });
 }
 
-#[test]
-fn streams_keep_their_leases_through_the_death_of_the_leader_and_an_abandoned_lease_ends() {
-    run(async |rng| {
-        let (mut cluster, [leader, follower, other]) = start_with_orders(rng).await;
-        let through = [follower, other].map(|node| Through::new(cluster.node(node), ORDERS));
-        let mut streams = Vec::new();
-        for (id, through) in (1..).zip(&through) {
-            streams.push((id, through.keep_alives(false).await));
-        }
-        let granted = Instant::now();
-        for (id, ttl) in [(1, 3), (2, 3), (3, 4)] {
-            through[0].grant(id, ttl).await.unwrap();
-            through[0].put(&format!("key-{id}"), id).await.unwrap();
-        }
-        cluster.node_mut(leader).kill9();
-        until("the abandoned lease ends", PATIENCE, async || {
-            for (id, stream) in &mut streams {
-                assert_eq!(stream.renew(*id).await, 3, "lease {id}");
-            }
-            match through[1].count("key-3", "key-4").await {
-                0 => Ok(()),
-                _ => Err("its key exists".to_owned()),
-            }
-        })
-        .await;
-        assert!(granted.elapsed() >= Duration::from_secs(4));
-        assert_eq!(through[1].count("key-", "key-9").await, 2);
-        assert_eq!(streams[1].1.renew(3).await, 0);
-    });
-}
-
-#[test]
-fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let through = Through::new(cluster.node(leader), DEFAULT);
-        let mut strict = through.keep_alives(true).await;
-        let mut patient = through.keep_alives(false).await;
-        through.grant(1, 3).await.unwrap();
-        // Each new leader appends its first entry, a checkpoint of the lease, and the removal of that checkpoint.
-        let entries = async || {
-            let group = cluster.node(leader).default_group().await;
-            group.committed_index as i64 - 3 * group.term as i64
-        };
-        let before = entries().await;
-        for _ in 0..20 {
-            assert_eq!(patient.renew(1).await, 3);
-        }
-        assert!(entries().await <= before);
-
-        let followers = cluster.others(leader);
-        followers.iter().for_each(|id| cluster.node(*id).pause());
-        let lost = tokio::time::Instant::now();
-        assert_eq!(strict.end().await.message(), "etcdserver: no leader");
-        // The outage lasts longer than the time to live.
-        tokio::time::sleep_until(lost + Duration::from_millis(3500)).await;
-        followers.iter().for_each(|id| cluster.node(*id).resume());
-        assert_eq!(through.time_to_live(1, false).await.granted_ttl, 3);
-        assert_eq!(patient.renew(1).await, 3);
-
-        cluster.node_mut(leader).stop().await;
-        assert_eq!(patient.end().await.message(), "etcdserver: server stopped");
-    });
-}
-
 /// Go clients send a burst of keep-alives, each in its own HTTP/2 frame, after they reconnect.
 #[test]
 fn a_burst_of_keep_alives_in_frames_of_their_own_is_answered() {
@@ -291,42 +223,6 @@ fn a_burst_of_keep_alives_in_frames_of_their_own_is_answered() {
             ttl: 600,
         });
         assert!(answered.unwrap().0 == answer.unwrap().repeat(BURST));
-    });
-}
-
-#[test]
-fn a_node_that_got_a_lease_in_a_snapshot_revokes_all_its_keys_in_one_revision() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, |config| {
-            config.raft.log_entries_max = 10;
-        })
-        .await;
-        let leader = cluster.leader().await;
-        let late = cluster.others(leader)[0];
-        let through = Through::new(cluster.node(leader), DEFAULT);
-        through.grant(1, 600).await.unwrap();
-        through.grant(2, 600).await.unwrap();
-        cluster.node_mut(late).kill9();
-        // The keys take more bytes than a command may scan inline.
-        for txn in 0..40 {
-            let puts = (0..32).map(|n| put(&format!("key-{txn}-{n:01000}"), 1));
-            let txn = txn_request(puts.map(request_op::Request::RequestPut));
-            through.kv().txn(txn).await.unwrap();
-        }
-        let revision = through.put("other", 2).await.unwrap();
-        cluster.node(leader).until_purged(20).await;
-        cluster.node_mut(late).start();
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        assert!(cluster.node(late).default_group().await.snapshots_installed > 0);
-        cluster.make_leader(late).await;
-
-        let through = Through::new(cluster.node(late), DEFAULT);
-        assert_eq!(through.time_to_live(1, true).await.keys.len(), 40 * 32);
-        assert_eq!(through.revoke(1).await.unwrap(), revision + 1);
-        assert_eq!(through.count("a", "z").await, 1);
-        assert_eq!(through.list().await, [2]);
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.same_hash(&[1, 2, 3]).await;
     });
 }
 
@@ -377,4 +273,116 @@ fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_space_is_freed() {
         })
         .await;
     });
+}
+
+mod slow {
+    mod many;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn streams_keep_their_leases_through_the_death_of_the_leader_and_an_abandoned_lease_ends() {
+        run(async |rng| {
+            let (mut cluster, [leader, follower, other]) = start_with_orders(rng).await;
+            let through = [follower, other].map(|node| Through::new(cluster.node(node), ORDERS));
+            let mut streams = Vec::new();
+            for (id, through) in (1..).zip(&through) {
+                streams.push((id, through.keep_alives(false).await));
+            }
+            let granted = Instant::now();
+            for (id, ttl) in [(1, 3), (2, 3), (3, 4)] {
+                through[0].grant(id, ttl).await.unwrap();
+                through[0].put(&format!("key-{id}"), id).await.unwrap();
+            }
+            cluster.node_mut(leader).kill9();
+            until("the abandoned lease ends", PATIENCE, async || {
+                for (id, stream) in &mut streams {
+                    assert_eq!(stream.renew(*id).await, 3, "lease {id}");
+                }
+                match through[1].count("key-3", "key-4").await {
+                    0 => Ok(()),
+                    _ => Err("its key exists".to_owned()),
+                }
+            })
+            .await;
+            assert!(granted.elapsed() >= Duration::from_secs(4));
+            assert_eq!(through[1].count("key-", "key-9").await, 2);
+            assert_eq!(streams[1].1.renew(3).await, 0);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            let through = Through::new(cluster.node(leader), DEFAULT);
+            let mut strict = through.keep_alives(true).await;
+            let mut patient = through.keep_alives(false).await;
+            through.grant(1, 3).await.unwrap();
+            // Each new leader appends its first entry, a checkpoint of the lease, and the removal of that checkpoint.
+            let entries = async || {
+                let group = cluster.node(leader).default_group().await;
+                group.committed_index as i64 - 3 * group.term as i64
+            };
+            let before = entries().await;
+            for _ in 0..20 {
+                assert_eq!(patient.renew(1).await, 3);
+            }
+            assert!(entries().await <= before);
+
+            let followers = cluster.others(leader);
+            followers.iter().for_each(|id| cluster.node(*id).pause());
+            let lost = tokio::time::Instant::now();
+            assert_eq!(strict.end().await.message(), "etcdserver: no leader");
+            // The outage lasts longer than the time to live.
+            tokio::time::sleep_until(lost + Duration::from_millis(3500)).await;
+            followers.iter().for_each(|id| cluster.node(*id).resume());
+            assert_eq!(through.time_to_live(1, false).await.granted_ttl, 3);
+            assert_eq!(patient.renew(1).await, 3);
+
+            cluster.node_mut(leader).stop().await;
+            assert_eq!(patient.end().await.message(), "etcdserver: server stopped");
+        });
+    }
+
+    /// Three debug builds must apply the large revocation within the timeout of a request.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_got_a_lease_in_a_snapshot_revokes_all_its_keys_in_one_revision() {
+        run_alone(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |config| {
+                config.raft.log_entries_max = 10;
+            })
+            .await;
+            let leader = cluster.leader().await;
+            let late = cluster.others(leader)[0];
+            let through = Through::new(cluster.node(leader), DEFAULT);
+            through.grant(1, 600).await.unwrap();
+            through.grant(2, 600).await.unwrap();
+            cluster.node_mut(late).kill9();
+            // The keys take more bytes than a command may scan inline.
+            for txn in 0..40 {
+                let puts = (0..32).map(|n| put(&format!("key-{txn}-{n:01000}"), 1));
+                let txn = txn_request(puts.map(request_op::Request::RequestPut));
+                through.kv().txn(txn).await.unwrap();
+            }
+            let revision = through.put("other", 2).await.unwrap();
+            cluster.node(leader).until_purged(20).await;
+            cluster.node_mut(late).start();
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            assert!(cluster.node(late).default_group().await.snapshots_installed > 0);
+            cluster.make_leader(late).await;
+
+            let through = Through::new(cluster.node(late), DEFAULT);
+            assert_eq!(through.time_to_live(1, true).await.keys.len(), 40 * 32);
+            assert_eq!(through.revoke(1).await.unwrap(), revision + 1);
+            assert_eq!(through.count("a", "z").await, 1);
+            assert_eq!(through.list().await, [2]);
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.same_hash(&[1, 2, 3]).await;
+        });
+    }
 }
