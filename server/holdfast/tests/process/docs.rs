@@ -22,7 +22,7 @@ use crate::harness::{MACHINE, repository};
 /// The prefixes of the commands that no test runs, each with the reason. See [`check_without_running`].
 const NOT_RUN: &[(&str, &str)] = &[
     ("cargo ", "it compiles for minutes"),
-    ("HOLDFAST_TEST_FULL_SIZE=1 cargo ", "it needs root"),
+    ("HOLDFAST_TEST_", "it runs a test with other settings"),
     ("deploy/release", "it compiles for minutes"),
     (".ci/run", "it runs this test"),
     (".ci/full", "it runs for hours"),
@@ -47,9 +47,6 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfast dev --demo --trials", "it measures for minutes"),
     ("holdfastctl backup verify", "it needs a continuous backup"),
     ("holdfastctl restore", "it needs a continuous backup"),
-    ("HOLDFAST_TEST_BACKUP_KEYS=", "it measures for minutes"),
-    ("HOLDFAST_TEST_MISTAKES=", "it runs for minutes"),
-    ("HOLDFAST_TEST_RESTORES=", "it runs for minutes"),
     ("holdfast-jepsen suite", "it runs for minutes"),
     ("holdfast-jepsen run --nemesis zone", "it runs for a minute"),
     ("holdfast-jepsen run --cluster netns", "it needs root"),
