@@ -31,9 +31,12 @@ async fn create(client: &Client, name: &str, settings: KeyspaceSettings) {
     assert!(created.serves);
 }
 
-/// Puts a value of 16 KiB through a node, as a stock client does.
+/// All puts that a full keyspace must refuse have this size, because a smaller one may still fit.
+const VALUE_BYTES: usize = 16 << 10;
+
+/// Puts a value through a node, as a stock client does.
 async fn put(cluster: &Cluster, node: u64, number: u64) -> Result<(), Status> {
-    let put = put_request(format!("key-{number:08}"), vec![b'v'; 16 << 10]);
+    let put = put_request(format!("key-{number:08}"), vec![b'v'; VALUE_BYTES]);
     let mut kv = cluster.node(node).kv();
     kv.put(in_keyspace("small", put)).await.map(drop)
 }
@@ -220,7 +223,7 @@ mod slow {
                 assert!(reply.contains(what), "{reply}");
             }
             let small = client.keyspace("small").unwrap();
-            let refused = small.put("key", "1").await.unwrap_err();
+            let refused = small.put("key", vec![b'v'; VALUE_BYTES]).await.unwrap_err();
             assert!(refused.to_string().contains(OWNER), "{refused}");
             // Other keyspaces are unaffected. Deletes and compactions still work in the full keyspace.
             client.put("key", "1").await.unwrap();
