@@ -306,6 +306,7 @@ mod tests {
         let leaked = issue(&ca, "app");
         let text = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
         let saved = format!("\u{feff}{}{}", text("app-key.pem"), text("app.pem"));
+        assert!(saved.contains("PRIVATE KEY"));
         fs::write(dir.join("leak"), saved.replace('\n', "\r\n")).unwrap();
         let renewed = issue(&ca, "app");
         for (file, cause) in [
@@ -327,7 +328,7 @@ mod tests {
         let revoked = ca.revoke_file(&dir.join("leak")).unwrap();
         assert_eq!(refused(dir, [&leaked, &renewed]), [true, false]);
         let record = format!("{REVOKED}/{}.pem", revoked[0].serial);
-        assert!(!text(&record).contains("KEY"));
+        assert!(!text(&record).contains("PRIVATE KEY"));
 
         fs::write(dir.join(&record), "").unwrap();
         assert_eq!(ca.write_list().unwrap_err().path, dir.join(record));
