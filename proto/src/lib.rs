@@ -29,6 +29,7 @@ pub mod repeat;
 mod restores;
 mod rights;
 pub mod roster;
+mod stale_rights;
 mod zones;
 
 /// Users, roles and permissions of the etcd v3 API.

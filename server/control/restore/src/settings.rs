@@ -86,7 +86,7 @@ pub(crate) fn changes(from: &KeyspaceSettings, to: &KeyspaceSettings) -> Vec<Cha
     changes.collect()
 }
 
-fn values(settings: &KeyspaceSettings) -> [(&'static str, String); 13] {
+fn values(settings: &KeyspaceSettings) -> [(&'static str, String); 14] {
     // This pattern has no `..`, so a new setting cannot be forgotten here.
     let KeyspaceSettings {
         home,
@@ -102,11 +102,17 @@ fn values(settings: &KeyspaceSettings) -> [(&'static str, String); 13] {
         availability_ppm,
         latency,
         zones,
+        stale_rights: _,
     } = settings;
     let survive = match settings.survive() {
         SurvivalGoal::Unspecified => "",
         SurvivalGoal::Node => "node",
         SurvivalGoal::Zone => "zone",
+    };
+    let stale_rights = if settings.serves_stale_rights() {
+        "serve"
+    } else {
+        "refuse"
     };
     let compaction = auto_compaction.map(|it| match (it.revisions, it.period_ms) {
         (0, 0) => "off".to_owned(),
@@ -134,6 +140,7 @@ fn values(settings: &KeyspaceSettings) -> [(&'static str, String); 13] {
         ("auto_compaction", compaction.unwrap_or_default()),
         ("availability_ppm", availability_ppm.to_string()),
         ("latency", latency.unwrap_or_default()),
+        ("stale_rights", stale_rights.to_owned()),
     ]
 }
 

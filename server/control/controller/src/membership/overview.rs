@@ -34,6 +34,7 @@ impl Membership {
                 .map(|(keyspace, _)| keyspace.name.clone())
                 .collect(),
             is_settled: overview.is_settled(&roster),
+            unreached_by_revocation: Vec::new(),
         })
     }
 }

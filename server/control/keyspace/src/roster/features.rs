@@ -24,6 +24,9 @@ pub const UNDO: &str = "undo";
 pub const VALUE_FILES: &str = holdfast_proto::roster::VALUE_FILES_FEATURE;
 /// The feature that allows rights of roles. An older node would drop them with its next change of a user or a role.
 pub const RIGHTS: &str = "rights";
+/// The feature that allows a keyspace to serve with last-known rights. An older node would drop that choice with its
+/// next change of the keyspace, and would confirm no revocation.
+pub const STALE_RIGHTS: &str = "stale-rights";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -48,6 +51,10 @@ pub const ALL: &[(&str, &str)] = &[
     (UNDO, "a restore keeps the keyspace that it replaces"),
     (VALUE_FILES, "large values are stored apart from their keys"),
     (RIGHTS, "a role can have rights below root"),
+    (
+        STALE_RIGHTS,
+        "a keyspace that is cut off can serve with the rights that it last knew",
+    ),
 ];
 
 /// The state machine version of the last release without the feature `restore`.
