@@ -47,6 +47,7 @@ fn measure(groups: &[Arc<Group>]) -> peer::Condition {
             .first()
             .map(|group| group.raft.disk_space().is_short()),
         gave_way_in: gave_way.map(|group| group.id()).collect(),
+        round_trips: Vec::new(),
     }
 }
 
