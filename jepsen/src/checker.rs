@@ -17,6 +17,7 @@ pub mod healing;
 pub mod linearizability;
 pub mod loss;
 pub mod model;
+pub mod must_serve;
 pub mod revision;
 pub mod set;
 pub mod simulator;
