@@ -20,8 +20,11 @@ section! {
         /// Cost of new password hashes, from 4 to 31. Each step doubles the time of a login.
         bcrypt_cost: u32 = 10, Integer, "bcrypt-cost";
         /// How long this node trusts its copy of the permissions without confirmation from a quorum. After that, it
-        /// refuses requests for data.
+        /// refuses requests for data, except in keyspaces with `--stale-rights serve`.
         staleness_max_ms: u64 = 5_000, Millis, "auth-staleness-max-ms";
+        /// As in etcd, new keyspaces get `--stale-rights serve`, and so does `default` when the cluster is founded. Use
+        /// the same value on all nodes.
+        serve_stale_rights: bool = false, Switch, "auth-serve-stale-rights";
     }
 }
 

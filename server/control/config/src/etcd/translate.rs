@@ -244,6 +244,8 @@ impl<'a> Translation<'a> {
     /// Selects etcd's rules for members. Returns which values [`Self::identity`] will have to make up.
     fn membership(&mut self) -> Defaulted {
         self.set("all-vote", "true", None);
+        // A member of etcd that is cut off still answers the serializable reads of its users.
+        self.set("auth-serve-stale-rights", "true", None);
         // Holdfast's own flag counts at each start.
         if self.current("advertise-peer-url").is_none() {
             self.set("fixed-peer-urls", "true", None);
