@@ -26,6 +26,7 @@ pub mod judge;
 mod keyspaces;
 pub mod leaders;
 mod program;
+pub mod regions;
 pub mod scenario;
 mod snapshots;
 pub mod worker;
@@ -50,10 +51,11 @@ use self::{
     judge::judge,
     keyspaces::Holders,
     leaders::Leaders,
+    regions::{Duties, args::Regions},
     worker::Processes,
 };
 use crate::{
-    checker::Verdict,
+    checker::{Verdict, must_serve::WithoutSystem},
     cluster::{Cluster, Node, target::Target},
     evidence::{keyspaces::Keyspace, program::ProgramRun, progress::Stage},
     history::{History, jsonl::Recorder},
@@ -92,6 +94,10 @@ pub struct Options {
     pub beside: Vec<Workload>,
     /// The keyspaces to create for the load. Empty means that the load uses the default keyspace.
     pub keyspaces: Vec<Keyspace>,
+    /// The settings of those keyspaces, and a cut of their home.
+    pub regions: Regions,
+    /// What the keyspaces of the load have promised to do without `system`.
+    pub promise: WithoutSystem,
     /// Whether stock clients select their keyspace by host name. Otherwise all clients use metadata.
     pub names_by_host: bool,
     /// How the load reaches its keyspaces.
@@ -258,7 +264,8 @@ pub async fn run(
     let shared = nemeses(options, &cluster, &recorder)?;
     let processes = Arc::new(Processes::after(options.settings.concurrency));
     let observer = shared.active.observer();
-    keyspaces::make(&options.keyspaces, &nodes, observer, options.way).await?;
+    let settings = (options.way, options.regions.settings());
+    keyspaces::make(&options.keyspaces, &nodes, observer, settings).await?;
     if is_holdfast {
         let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
@@ -306,7 +313,8 @@ pub async fn run(
     if options.audit {
         slow_readers.spawn(audit::memory::press(cluster.clone(), load_stopped.clone()));
     }
-    let mut nemesis_tasks = start_nemeses(options, &shared, &nemeses_stopped);
+    let mut duties = Duties::begin(options, &shared);
+    let mut nemesis_tasks = JoinSet::new();
 
     let footprint = options
         .log_bytes_max
@@ -315,14 +323,27 @@ pub async fn run(
     let calm = calm(options.time);
     let mut shortcomings = Vec::new();
     let faults = async {
+        // The cut comes first, while the placement is as planned. With an earlier release, it comes after the upgrade.
+        let cuts_last = options.regions.cut_home.is_some() && !cluster.outdated().is_empty();
+        if !cuts_last {
+            shortcomings.extend(duties.cut_home().await);
+        }
+        nemesis_tasks = start_nemeses(options, &shared, &nemeses_stopped);
         match options.incident {
             Some(incident) => shortcomings.extend(incidents::play(&shared, incident).await.err()),
             None => sleep(options.time.saturating_sub(calm)).await,
         }
         shortcomings.extend(enough_faults::wait(options, &shared).await.err());
+        if cuts_last {
+            stop_nemeses.send_replace(true);
+            while nemesis_tasks.join_next().await.transpose()?.is_some() {}
+            enough_faults::wait_for_service(options, &shared).await;
+            shortcomings.extend(duties.cut_home().await);
+        }
+        Ok::<_, RunError>(Ended::TimeIsUp)
     };
     let ended = tokio::select! {
-        () = faults => Ended::TimeIsUp,
+        ended = faults => ended?,
         () = first_anomaly(&recorder, &shared.active), if options.stop_when_invalid => Ended::Invalid,
         _ = interrupted.wait_for(|yes| *yes) => Ended::Interrupted,
     };
@@ -339,6 +360,7 @@ pub async fn run(
         sleep(calm).await;
     }
     stop_load.send_replace(true);
+    duties.stop();
     while let Some(ended) = load.join_next().await {
         ended?;
     }
@@ -423,6 +445,7 @@ pub async fn run(
         path: options.dir.join("history.jsonl"),
         error,
     })?;
+    audits.extend(duties.findings(&history));
     let healing = shared.active.healing().clone();
     let mut incident_outage_ms = None;
     if options.checks_incidents && ended == Ended::TimeIsUp {

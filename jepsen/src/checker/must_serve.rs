@@ -7,6 +7,10 @@
 //! The harness and the simulation both ask [`duty`]. It shares no code with the server's `what-if`. It knows no time, so
 //! the caller waits for a bound after each change.
 
+pub mod calls;
+pub mod periods;
+pub mod rights;
+
 use std::collections::BTreeSet;
 
 /// A set of nodes, by the caller's own numbers.

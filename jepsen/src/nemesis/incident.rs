@@ -48,6 +48,23 @@ pub enum Incident {
     PermissionEnds,
 }
 
+/// The second event inside a long cut of a zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum InCut {
+    /// The cut is the only event
+    Nothing,
+    /// A voter in the zone restarts
+    Restart,
+    /// All nodes of the zone lose power, and start again
+    Power,
+    /// A voter in the zone restarts with an old copy of its files
+    OldDisk,
+    /// A user loses a permission. Needs --users
+    Revocation,
+    /// The backup must reach the newest revision. Needs --backup
+    Backup,
+}
+
 /// The size of the cluster that an incident needs. The cluster always has three zones.
 pub struct Layout {
     /// Number of nodes that found the cluster.

@@ -7,6 +7,7 @@
 //!
 //! Each step is recorded under the name of its nemesis. No step repairs the cluster: an incident only ends its faults.
 
+pub mod cut_off;
 mod dead_nodes;
 mod lost_disks;
 mod monitor;

@@ -60,6 +60,11 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
         "SIGSTOP to all nodes of a zone",
     ),
     (
+        "zone-power",
+        Fault::Power(Target::Zone),
+        "power cut of all nodes of a zone",
+    ),
+    (
         "zone-cut",
         Fault::ZoneCut,
         "a zone is cut off from the others; clients still reach it",

@@ -83,7 +83,7 @@ impl Observer {
     }
 
     /// Returns the keyspaces that the workload uses. Id 0 is the default keyspace.
-    pub(super) fn asked_keyspaces(&self) -> &[KeyspaceId] {
+    pub(crate) fn asked_keyspaces(&self) -> &[KeyspaceId] {
         match self.keyspaces.as_slice() {
             [] => &[0],
             some => some,

@@ -169,7 +169,7 @@ async fn forget_among_the_lagging(
 }
 
 /// Kills a node, applies `change` to its files, and calls `start` even if the change failed.
-async fn forget(
+pub(super) async fn forget(
     active: &ActiveFaults,
     node: NodeId,
     dir: &Path,
@@ -192,7 +192,7 @@ async fn forget(
 }
 
 /// Waits until the node has rejoined under a new id, or is lost for the run.
-async fn follow(
+pub(super) async fn follow(
     active: &ActiveFaults,
     victim: &Damaged,
     done: damage::Damage,

@@ -9,10 +9,7 @@
 
 mod contents;
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use holdfast_client::{Client, DEFAULT_KEYSPACE, ErrorKind};
 use rand::{SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -173,7 +170,6 @@ struct Reported {
 struct Restorer<'a> {
     options: &'a Options,
     cluster: &'a LocalCluster,
-    archive: PathBuf,
     name: String,
     /// The keyspace in the cluster under test.
     live: Store,
@@ -208,7 +204,6 @@ impl<'a> Restorer<'a> {
         Ok(Self {
             options,
             cluster,
-            archive: options.dir.join(ARCHIVE),
             name,
             live,
         })
@@ -233,22 +228,12 @@ impl<'a> Restorer<'a> {
         })
     }
 
-    fn command(&self) -> Command {
-        let mut command = programs::holdfastctl(self.cluster);
-        command.args(["--output=json", "--timeout=30s", "--keyspace", &self.name]);
-        command.args(["restore", "--from"]).arg(&self.archive);
-        command
-    }
-
     /// Waits until the backup archive contains `revision`, and returns its restorable revision ranges. A timeout is no
     /// error here, because the restore of the latest state will reveal the gap.
     async fn periods_through(&self, revision: i64) -> Result<Vec<Period>, Error> {
         let deadline = Instant::now() + RECOVERY_PATIENCE;
         loop {
-            let listing = output::<Listing>(self.command().arg("--list")).await?;
-            let listed = listing.into_iter().flat_map(|listing| listing.backups);
-            let listed = listed.filter(|listed| listed.keyspace == self.name);
-            let periods: Vec<Period> = listed.map(|listed| listed.period).collect();
+            let periods = periods(self.cluster, self.options, &self.name).await?;
             if periods.iter().any(|it| it.has(revision)) || Instant::now() >= deadline {
                 return Ok(periods);
             }
@@ -263,7 +248,7 @@ impl<'a> Restorer<'a> {
     ) -> Result<Result<Restored, String>, Error> {
         let point = asked.map_or_else(|| "newest".to_owned(), |revision| revision.to_string());
         let name = format!("{}-at-{point}", self.name);
-        let mut command = self.command();
+        let mut command = restore_command(self.cluster, self.options, &self.name);
         command.args(["--default-settings", "--as", &name]);
         command.args(asked.map(|revision| format!("--at={revision}")));
         command.args(history.map(|history| format!("--history={history}")));
@@ -298,6 +283,27 @@ impl<'a> Restorer<'a> {
         }
         Ok(Ok(restored))
     }
+}
+
+fn restore_command(cluster: &dyn Cluster, options: &Options, keyspace: &str) -> Command {
+    let mut command = programs::holdfastctl(cluster);
+    command.args(["--output=json", "--timeout=30s", "--keyspace", keyspace]);
+    command.args(["restore", "--from"]);
+    command.arg(options.dir.join(ARCHIVE));
+    command
+}
+
+/// Returns the revision ranges of a keyspace that the archive of the run can restore.
+pub(super) async fn periods(
+    cluster: &dyn Cluster,
+    options: &Options,
+    keyspace: &str,
+) -> Result<Vec<Period>, Error> {
+    let mut command = restore_command(cluster, options, keyspace);
+    let listing = output::<Listing>(command.arg("--list")).await?;
+    let listed = listing.into_iter().flat_map(|listing| listing.backups);
+    let listed = listed.filter(|listed| listed.keyspace == keyspace);
+    Ok(listed.map(|listed| listed.period).collect())
 }
 
 /// Runs `holdfastctl`. Returns its parsed JSON output, or its error message.

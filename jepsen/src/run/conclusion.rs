@@ -5,7 +5,7 @@
 //! - `run.json`: the description of the run, written at its start.
 //! - `states.json`: the final states of the nodes.
 //! - `restores.json`: the contents of the restored backups.
-//! - `audits.json`: the findings of `--audit`.
+//! - `audits.json`: the findings of `--audit` and `--cut-home`.
 //! - `results.json`: the nodes that left the cluster, and the steps that the harness could not complete.
 
 use std::{

@@ -156,8 +156,14 @@ async fn observe(
     // The checkers must see every write of a keyspace, and an existing cluster has other writers.
     let is_shared =
         is_existing && exec.is_none() && cluster.describe().target == Target::Holdfast.to_string();
+    let mut keyspaces = Keyspace::planned(scenario.keyspaces.max(is_shared.into()), &may_lead);
+    if let Some(home) = &scenario.regions.home {
+        keyspaces.iter_mut().for_each(|it| it.home.clone_from(home));
+    }
     let options = Options {
-        keyspaces: Keyspace::planned(scenario.keyspaces.max(is_shared.into()), &may_lead),
+        keyspaces,
+        regions: scenario.regions.clone(),
+        promise: scenario.regions.promise(&set_up, scenario.has_users()),
         // The harness does not know the domains of an existing cluster.
         names_by_host: !is_existing,
         way: scenario.way,

@@ -48,7 +48,7 @@ pub(super) async fn make(
     keyspaces: &[Keyspace],
     nodes: &[Node],
     observer: &Observer,
-    way: Way,
+    (way, shared): (Way, KeyspaceSettings),
 ) -> Result<(), RunError> {
     if keyspaces.is_empty() {
         return Ok(());
@@ -64,7 +64,7 @@ pub(super) async fn make(
             } else {
                 0
             },
-            ..Default::default()
+            ..shared.clone()
         };
         if let Err(error) = operator.create_keyspace(name, settings).await {
             // Drop only the keyspaces created so far. The one that failed may already exist and belong to another user.
@@ -274,7 +274,7 @@ mod tests {
         let nodes = [fake.node.clone()];
         let keyspaces = Keyspace::planned(2, &nodes);
         let observer = Observer::new(&nodes).unwrap();
-        let made = make(&keyspaces, &nodes, &observer, Way::default()).await;
+        let made = make(&keyspaces, &nodes, &observer, Default::default()).await;
         assert!(matches!(made, Err(RunError::Keyspaces(_))), "{made:?}");
         assert_eq!(fake.keyspaces_made(), 1);
         assert!(fake.keyspaces.lock().is_empty());

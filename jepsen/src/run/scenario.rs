@@ -7,11 +7,11 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
-use super::entrances::Way;
+use super::{entrances::Way, regions::args::Regions};
 use crate::{
     cluster::{local::SetUp, target::Target},
     evidence::expected::Expected,
-    nemesis::{BlastRadius, Fault, Incident, Nemesis},
+    nemesis::{BlastRadius, Fault, Incident, Nemesis, incident::InCut},
     program::{
         self,
         args::{LOAD_FLAGS, ProgramArgs},
@@ -139,6 +139,9 @@ pub struct Scenario {
     /// and checked separately. 0 uses the default keyspace, or one of its own in an existing cluster. Holdfast only
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub keyspaces: u64,
+    /// The settings of those keyspaces, and a cut of their home.
+    #[command(flatten)]
+    pub regions: Regions,
     /// Extra argument for every node, such as --server-arg=--log-entries-max=500. May be repeated
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub server_arg: Vec<String>,
@@ -165,8 +168,8 @@ pub struct Scenario {
     #[arg(long)]
     pub backup: bool,
     /// Also check that ports refuse bad certificates, that no other keyspace changes, that the files follow the
-    /// data, that slow readers take no node over its memory limit, and that each zone can be lost if `what-if`
-    /// says so. Holdfast only
+    /// data, that slow readers take no node over its memory limit, that each zone can be lost if `what-if`
+    /// says so, and that a connected quorum fails no call while a fault lasts. Holdfast only
     #[arg(long, conflicts_with_all = ["exec", "incident"])]
     pub audit: bool,
     /// Extra conditions for a pass, separated by commas.
@@ -269,7 +272,7 @@ impl Scenario {
     pub fn cuts_power(&self) -> bool {
         let nemeses = self.nemeses();
         let mut faults = nemeses.iter().flat_map(|nemesis| &nemesis.faults);
-        faults.any(|fault| fault.cuts_power())
+        faults.any(|fault| fault.cuts_power()) || self.regions.cut_home == Some(InCut::Power)
     }
 
     /// Returns the shape of the data. Values are larger than `--value-bytes` if a nemesis hits only large ones.
@@ -381,6 +384,7 @@ impl Scenario {
         args.extend(given.map(|(_, flag)| flag.to_owned()));
         args.extend(self.set_up.holdfast_flags());
         args.extend(self.way.flags());
+        args.extend(self.regions.flags());
         if self.program.exec.is_some() {
             args.retain(|arg| {
                 !LOAD_FLAGS

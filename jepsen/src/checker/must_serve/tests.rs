@@ -1,7 +1,7 @@
 use super::{Duty::*, *};
 
 /// The nodes 1 to 3 are the main site, and 4 and 5 are the keyspace's home.
-fn regional(without_system: WithoutSystem) -> Placement {
+pub(super) fn regional(without_system: WithoutSystem) -> Placement {
     Placement {
         members: (1..=5).collect(),
         voters: [3, 4, 5].into(),
@@ -10,7 +10,7 @@ fn regional(without_system: WithoutSystem) -> Placement {
     }
 }
 
-fn home_cut_off() -> Faults {
+pub(super) fn home_cut_off() -> Faults {
     let mut faults = Faults::default();
     faults.separate(&[4, 5].into(), &[1, 2, 3].into());
     faults

@@ -65,7 +65,7 @@ pub(super) type Outcome<T = ()> = Result<T, Ended>;
 /// A handle to one fault that the incident's script has injected.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
-    id: u64,
+    pub(super) id: u64,
     fault: Fault,
     /// The time just before the fault was injected.
     pub(super) since: Instant,

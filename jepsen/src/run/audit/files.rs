@@ -14,6 +14,7 @@ use crate::{
     checker::{Anomaly, Finding},
     cluster::{Cluster, Node},
     history::NodeId,
+    nemesis::incident::InCut,
     run::{Options, keyspaces::operator},
 };
 
@@ -123,7 +124,8 @@ pub(super) async fn check(
     }
 
     let mut faults = options.nemeses.iter().flat_map(|nemesis| &nemesis.faults);
-    if !faults.any(|fault| fault.damages_files()) {
+    let has_old_disk = options.regions.cut_home == Some(InCut::OldDisk);
+    if !has_old_disk && !faults.any(|fault| fault.damages_files()) {
         anomalies.extend(dirs().filter_map(|(node, dir)| given_up(node, &dir)));
     }
 

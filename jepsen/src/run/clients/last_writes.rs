@@ -117,6 +117,8 @@ mod tests {
             keyspaces: Vec::new(),
             names_by_host: true,
             way: Default::default(),
+            regions: Default::default(),
+            promise: Default::default(),
             faults_min: 0,
             audit: false,
             nemeses: Vec::new(),

@@ -2,7 +2,8 @@
 
 use super::{ClusterKind, Scenario};
 use crate::{
-    cluster::target::Target, program::fault::Fault, run::entrances::Through, workload::Workload,
+    cluster::target::Target, nemesis::incident::InCut, program::fault::Fault,
+    run::entrances::Through, workload::Workload,
 };
 
 impl Scenario {
@@ -13,6 +14,8 @@ impl Scenario {
         let mut special = self.set_up.holdfast_flags();
         special.extend(self.audit.then(|| "--audit".to_owned()));
         special.extend((self.way.through == Through::Proxy).then(|| "--through proxy".to_owned()));
+        let cut = self.regions.cut_home;
+        special.extend(cut.map(|_| "--cut-home".to_owned()));
         if let Some(flag) = special.first().filter(|_| !is_local_holdfast) {
             return Err(format!(
                 "{flag} needs --cluster local and --target holdfast"
@@ -47,6 +50,18 @@ impl Scenario {
             (
                 self.set_up.rtt_ms.is_some() && !is_local,
                 "--rtt-ms needs --cluster local",
+            ),
+            (
+                cut.is_some() && (self.keyspaces == 0 || self.zones.unwrap_or(self.nodes) < 2),
+                "--cut-home needs --keyspaces, and two zones or more",
+            ),
+            (
+                cut == Some(InCut::Revocation) && !self.has_users(),
+                "--cut-home revocation needs --users",
+            ),
+            (
+                cut == Some(InCut::Backup) && !self.backup,
+                "--cut-home backup needs --backup",
             ),
             (
                 self.shape.long_ranges && !has_registers,

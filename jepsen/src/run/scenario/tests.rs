@@ -3,7 +3,10 @@
 use clap::Parser;
 
 use super::*;
-use crate::run::entrances::{Selection, Through};
+use crate::run::{
+    entrances::{Selection, Through},
+    regions::args::{Rights, Survive},
+};
 
 #[derive(Parser)]
 struct Line {
@@ -40,6 +43,12 @@ fn the_printed_command_is_the_same_run() {
             json: true,
             keyspace_by: Some(Selection::Header),
         },
+        regions: Regions {
+            home: Some("zone-b".into()),
+            survive: Some(Survive::Node),
+            stale_rights: Some(Rights::Serve),
+            cut_home: Some(InCut::OldDisk),
+        },
         faults_min: 3,
         audit: true,
         roles: true,
@@ -60,6 +69,7 @@ fn the_printed_command_is_the_same_run() {
         (&again.set_up, again.shape, again.way),
         (&scenario.set_up, scenario.shape, scenario.way)
     );
+    assert_eq!(again.regions, scenario.regions);
     assert_eq!(again.arguments(42), scenario.arguments(42));
     let command = scenario.command(42);
     assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");

@@ -51,6 +51,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfast-jepsen run --nemesis zone", "it runs for a minute"),
     ("holdfast-jepsen run --cluster netns", "it needs root"),
     ("holdfast-jepsen run --exec", "the harness has this test"),
+    (
+        "holdfast-jepsen run --cut-home",
+        "the harness has this test",
+    ),
     ("holdfast-jepsen run --target etcd", "it needs etcd"),
     ("holdfast-jepsen compare", "it needs the run against etcd"),
 ];

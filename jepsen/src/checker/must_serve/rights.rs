@@ -1,0 +1,198 @@
+//! Checks that last-known rights add no right, and that a revocation holds at each node that reaches `system`.
+
+use std::ops::Range;
+
+use super::{Nodes, calls::SETTLES_NS, periods::Period};
+use crate::{
+    checker::{Anomaly, Finding},
+    history::NodeId,
+};
+
+const NAME: &str = "rights";
+
+/// The right that a call needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Right {
+    /// The caller has never had it.
+    Never,
+    /// The caller has it until the revocation.
+    Revocable,
+}
+
+/// How a node has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// It carried the call out.
+    Allowed,
+    /// It said that the caller lacks the right.
+    Denied,
+    /// The call failed for another reason, which proves nothing.
+    Failed,
+}
+
+/// A completed call that tests a right.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// What the caller tried, such as `a read without a user`.
+    pub what: &'static str,
+    /// The right that it needs.
+    pub right: Right,
+    /// The node that received it.
+    pub node: NodeId,
+    /// Nanoseconds since the run began.
+    pub time: Range<u64>,
+    /// How it ended.
+    pub answer: Answer,
+}
+
+/// Returns whether the node must have known of a revocation at `revoked_at` when the attempt began.
+fn is_overdue(period: &Period, revoked_at: u64, attempt: &Attempt) -> bool {
+    let from = revoked_at.max(period.time.start) + SETTLES_NS;
+    let mut placements = period.placements.values();
+    attempt.right == Right::Revocable
+        && from <= attempt.time.start
+        && attempt.time.end < period.time.end
+        && placements.any(|it| period.faults.surely_reaches(attempt.node, &it.system))
+}
+
+/// Returns the nodes that must know of the revocation in this period, and have not shown whether they do.
+pub fn unproven(period: &Period, revoked_at: u64, attempts: &[Attempt]) -> Nodes {
+    let mut nodes = Nodes::new();
+    for placement in period.placements.values() {
+        let members = placement.members.iter().copied();
+        nodes.extend(members.filter(|it| period.faults.surely_reaches(*it, &placement.system)));
+    }
+    for attempt in attempts {
+        if attempt.answer != Answer::Failed && is_overdue(period, revoked_at, attempt) {
+            nodes.remove(&attempt.node);
+        }
+    }
+    nodes
+}
+
+/// Judges the attempts of a run. `revoked_at` is the time at which the cluster confirmed the revocation, if it had one.
+pub fn check(periods: &[Period], revoked_at: Option<u64>, attempts: &[Attempt]) -> Finding {
+    let (mut never, mut revoked, mut anomalies) = (0, 0, Vec::new());
+    for attempt in attempts.iter().filter(|it| it.answer != Answer::Failed) {
+        let is_revoked = |at| periods.iter().any(|it| is_overdue(it, at, attempt));
+        let (name, why) = if attempt.right == Right::Never {
+            never += 1;
+            ("never-granted", "was never granted")
+        } else if revoked_at.is_some_and(is_revoked) {
+            revoked += 1;
+            (
+                "revocation-ignored",
+                "was revoked, and the node reaches system",
+            )
+        } else {
+            continue;
+        };
+        if attempt.answer == Answer::Allowed {
+            let Attempt { what, node, .. } = attempt;
+            let at = attempt.time.start as f64 / 1e9;
+            let text = format!("At {at:.1} s, node {node} allowed {what}. That right {why}.");
+            anomalies.push(Anomaly::new(name, text, Vec::new()));
+        }
+    }
+    let summary = format!(
+        "{never} answers to calls without a right, and {revoked} to calls with a revoked one"
+    );
+    // A denial shows a revocation only if the same call was allowed before.
+    let had_right = |it: &Attempt| it.right == Right::Revocable && it.answer == Answer::Allowed;
+    let shows_revocation = revoked > 0 && attempts.iter().any(had_right);
+    if anomalies.is_empty() && (never == 0 || revoked_at.is_some() && !shows_revocation) {
+        return Finding::unknown(
+            NAME,
+            never + revoked,
+            format!("too little evidence: {summary}"),
+        );
+    }
+    Finding::new(NAME, never + revoked, summary, anomalies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer::*, Right::*, *};
+    use crate::checker::{
+        Verdict,
+        must_serve::{
+            Faults, WithoutSystem,
+            calls::SECOND_NS,
+            tests::{home_cut_off, regional},
+        },
+    };
+
+    const REVOKED_AT: u64 = 10 * SECOND_NS;
+
+    /// The nodes 4 and 5 are cut off until second 30.
+    fn periods() -> [Period; 2] {
+        let healed = 30 * SECOND_NS;
+        let states = [
+            (0..healed, home_cut_off()),
+            (healed..u64::MAX, Faults::default()),
+        ];
+        states.map(|(time, faults)| Period {
+            time,
+            placements: [(1, regional(WithoutSystem::Serves))].into(),
+            faults,
+        })
+    }
+
+    fn attempt((right, node, second, answer): (Right, NodeId, u64, Answer)) -> Attempt {
+        Attempt {
+            what: "a read",
+            right,
+            node,
+            time: second * SECOND_NS..second * SECOND_NS + 1,
+            answer,
+        }
+    }
+
+    /// The home uses the revoked right for as long as it may.
+    fn good() -> Vec<Attempt> {
+        let attempts = [
+            (Never, 4, 20, Denied),
+            (Revocable, 4, 35, Allowed),
+            (Revocable, 4, 36, Denied),
+            (Revocable, 1, 15, Allowed),
+            (Revocable, 5, 29, Allowed),
+            (Revocable, 5, 36, Failed),
+        ];
+        attempts.map(attempt).into()
+    }
+
+    #[test]
+    fn a_right_that_was_never_granted_or_is_revoked_must_not_work() {
+        let found = |attempts: &[Attempt]| check(&periods(), Some(REVOKED_AT), attempts);
+        assert_eq!(
+            (found(&good()).verdict, found(&good()).checked),
+            (Verdict::Valid, 2)
+        );
+        for (bad, name) in [
+            ((Never, 4, 1, Allowed), "never-granted"),
+            ((Revocable, 1, 16, Allowed), "revocation-ignored"),
+            ((Revocable, 5, 36, Allowed), "revocation-ignored"),
+        ] {
+            let anomalies = found(&[good(), vec![attempt(bad)]].concat()).anomalies;
+            assert_eq!(Vec::from_iter(anomalies.iter().map(|it| &it.name)), [name]);
+        }
+    }
+
+    #[test]
+    fn a_good_verdict_needs_denials_and_a_right_that_has_worked() {
+        let lacks: [fn(&Attempt) -> bool; 3] = [
+            |it| it.right == Never,
+            |it| it.right == Revocable && it.answer == Denied,
+            |it| it.answer == Allowed,
+        ];
+        for lack in lacks {
+            let attempts = Vec::from_iter(good().into_iter().filter(|it| !lack(it)));
+            let finding = check(&periods(), Some(REVOKED_AT), &attempts);
+            assert_eq!(finding.verdict, Verdict::Unknown);
+        }
+        assert_eq!(
+            unproven(&periods()[1], REVOKED_AT, &good()),
+            [1, 2, 3, 5].into()
+        );
+    }
+}

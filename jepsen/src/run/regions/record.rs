@@ -1,0 +1,54 @@
+//! What a run learns besides its history, to judge who had to serve.
+
+use crate::{
+    checker::must_serve::{
+        calls::Call,
+        periods::{Layout, Period, periods},
+        rights::Attempt,
+    },
+    evidence::span::{name, spans},
+    history::{Event, History, Kind, Op, jsonl::Recorder},
+};
+
+/// All times are nanoseconds since the run began.
+#[derive(Default)]
+pub(in crate::run) struct Record {
+    /// Each change of the placement.
+    pub layouts: Vec<(u64, Layout)>,
+    /// The probes that have the right to succeed.
+    pub probes: Vec<Call>,
+    /// The probes that test a right.
+    pub attempts: Vec<Attempt>,
+    /// The number of the fault that has rolled a disk back inside the cut.
+    pub rolled_back: Option<u64>,
+    pub revoked_at: Option<u64>,
+}
+
+impl Record {
+    pub fn periods(&self, events: &[Event]) -> Vec<Period> {
+        periods(events, &self.layouts, self.rolled_back)
+    }
+
+    /// Returns the probes, and the completed calls of the load.
+    pub fn calls(&self, history: &History) -> Vec<Call> {
+        let load = spans(history).into_iter().filter(|span| span.is_load());
+        let load = load.filter_map(|span| {
+            let is_served = span.kind() == Kind::Ok || span.is_refused();
+            let error = span.completion?.error.clone().unwrap_or_default();
+            Some(Call {
+                what: name(span.op()),
+                keyspace: span.invoke.keyspace,
+                node: span.invoke.node,
+                time: span.invoked_at..span.completed_at?,
+                is_local: matches!(span.op(), Op::Read { serializable, .. } if *serializable),
+                error: (!is_served).then_some(error),
+                events: span.events(),
+            })
+        });
+        load.chain(self.probes.iter().cloned()).collect()
+    }
+}
+
+pub(super) fn now_ns(recorder: &Recorder) -> u64 {
+    u64::try_from(recorder.elapsed().as_nanos()).unwrap_or(u64::MAX)
+}
