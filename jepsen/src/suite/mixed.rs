@@ -65,7 +65,7 @@ pub struct Mixed {
 impl Mixed {
     /// Returns the seeds to run, with what they draw. Values in `impossible` are replaced.
     fn seeds(&self, impossible: &[&str]) -> anyhow::Result<impl Iterator<Item = (u64, Drawn)>> {
-        let values = choices::CHOICES.iter().flat_map(|choice| choice.values);
+        let values = draw::choices().flat_map(|choice| choice.values);
         let known: Vec<&str> = values.map(|(name, _)| *name).collect();
         if let Some(name) = self
             .only

@@ -173,7 +173,36 @@ pub(super) const CHOICES: &[Choice] = &[
     ] },
 ];
 
-/// Values that no run has together.
+/// Choices that follow from the set-up above. They are drawn afterwards, and the values that fit take turns.
+#[rustfmt::skip]
+pub(super) const DEPENDENT_CHOICES: &[Choice] = &[
+    Choice { name: "cut", values: &[
+        ("no-cut", ""),
+        ("cut-home", "--cut-home=nothing"),
+        ("cut-home-restart", "--cut-home=restart"),
+        ("cut-home-power", "--cut-home=power"),
+        ("cut-home-old-disk", "--cut-home=old-disk"),
+        ("cut-home-revocation", "--cut-home=revocation"),
+        ("cut-home-backup", "--cut-home=backup --backup"),
+    ] },
+    // The first zone is the largest.
+    Choice { name: "home", values: &[
+        ("home-a", ""),
+        ("home-b", "--home=zone-b"),
+    ] },
+    Choice { name: "survival goal", values: &[
+        ("default-goal", ""),
+        ("survive-node", "--survive=node"),
+        ("survive-zone", "--survive=zone"),
+    ] },
+    Choice { name: "stale rights", values: &[
+        ("default-rights", ""),
+        ("stale-refuse", "--stale-rights=refuse"),
+        ("stale-serve", "--stale-rights=serve"),
+    ] },
+];
+
+/// Values that no run has together. A name with `*` stands for all that begin alike.
 pub(super) const EXCLUDED: &[&[&str]] = &[
     // These need more zones.
     &["4", "far"],
@@ -182,6 +211,11 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     &["2+2", "arbiter"],
     &["3+2", "arbiter"],
     &["4", "move-home"],
+    &["4", "cut-home*"],
+    &["4", "home-b"],
+    &["4", "survive-zone"],
+    &["2+2", "survive-zone"],
+    &["3+2", "survive-zone"],
     // These need more nodes.
     &["1+1+1", "remove"],
     &["1+1+1", "change-voters"],
@@ -190,12 +224,23 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     // These change a keyspace that the run has created.
     &["default-keyspace", "move-home"],
     &["default-keyspace", "change-voters"],
+    &["default-keyspace", "cut-home*"],
+    &["default-keyspace", "home-b"],
+    &["default-keyspace", "survive-*"],
+    &["default-keyspace", "stale-*"],
+    // A cut takes time, so it goes to the homes that can have a quorum.
+    &["cut-home*", "1+1+1"],
+    &["cut-home*", "1+1+1+1+1"],
+    &["cut-home*", "2+1+1+1+1", "home-b"],
+    &["cut-home*", "survive-zone"],
     // Every founder has a replica.
     &["forwarders", "1+1+1"],
     &["forwarders", "default-keyspace"],
     // The removed node can be the only one without a replica.
     &["forwarders", "remove"],
     &["by-user", "no-users"],
+    &["stale-*", "no-users"],
+    &["cut-home-revocation", "no-users"],
     &["user-certificates", "plain"],
     // Lists are not padded.
     &["append", "mixed-values"],
@@ -204,6 +249,12 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     // The last release has no switches.
     &[UPGRADED, "flip-switches"],
     &[UPGRADED, "one-process"],
+    // It has no choice of rights either.
+    &[UPGRADED, "stale-serve"],
+    // The cut follows the upgrade and the other faults, which may have taken a node for good.
+    &[UPGRADED, "cut-home-old-disk", "damage"],
+    &[UPGRADED, "cut-home-old-disk", "lost-memory"],
+    &[UPGRADED, "cut-home-old-disk", "remove"],
     // With the last release, a real power cut can destroy the state of sled.
     &[UPGRADED, "sled", "power"],
 ];

@@ -2,8 +2,9 @@
 //!
 //! Pure chance would need thousands of seeds to bring every two values together. So the seeds form blocks, and each
 //! seed prefers the pairs that the earlier seeds of its block lack. Once a block has all pairs, the rest of it is random.
+//! The dependent choices take no part in that, so a change of them leaves the other values of each seed as they are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{
     SeedableRng,
@@ -11,7 +12,7 @@ use rand::{
     seq::{IteratorRandom, SliceRandom},
 };
 
-use super::choices::{ALWAYS, CHOICES, EXCLUDED};
+use super::choices::{ALWAYS, CHOICES, Choice, DEPENDENT_CHOICES, EXCLUDED};
 
 /// The seeds 0 to 99 cover all pairs, and so do 100 to 199, and so on. Any 200 seeds in a row include such a block.
 pub(super) const BLOCK_SEEDS: u64 = 100;
@@ -23,28 +24,47 @@ pub(super) struct Value(usize, usize);
 /// Values of two choices, in the order of the choices.
 pub(super) type Pair = (Value, Value);
 
+/// Returns all choices, in their order.
+pub(super) fn choices() -> impl Iterator<Item = &'static Choice> {
+    CHOICES.iter().chain(DEPENDENT_CHOICES)
+}
+
+fn choice_at(position: usize) -> &'static Choice {
+    CHOICES
+        .get(position)
+        .unwrap_or_else(|| &DEPENDENT_CHOICES[position - CHOICES.len()])
+}
+
+/// Returns whether a name in [`EXCLUDED`] stands for this value.
+fn stands_for(pattern: &str, value: &str) -> bool {
+    pattern
+        .strip_suffix('*')
+        .map_or(pattern == value, |start| value.starts_with(start))
+}
+
 impl Value {
     fn of_choice(choice: usize) -> impl Iterator<Item = Self> {
-        (0..CHOICES[choice].values.len()).map(move |value| Self(choice, value))
+        (0..choice_at(choice).values.len()).map(move |value| Self(choice, value))
     }
 
     pub fn choice(self) -> &'static str {
-        CHOICES[self.0].name
+        choice_at(self.0).name
     }
 
     pub fn name(self) -> &'static str {
-        CHOICES[self.0].values[self.1].0
+        choice_at(self.0).values[self.1].0
     }
 
     fn flags(self) -> &'static str {
-        CHOICES[self.0].values[self.1].1
+        choice_at(self.0).values[self.1].1
     }
 
     /// Returns whether a run with `others` may have this value too.
     fn fits(self, others: &[Self]) -> bool {
+        let is_self = |name: &&str| stands_for(name, self.name());
         let is_there =
-            |name: &&str| *name == self.name() || others.iter().any(|it| it.name() == *name);
-        let mut own = EXCLUDED.iter().filter(|names| names.contains(&self.name()));
+            |name: &&str| is_self(name) || others.iter().any(|it| stands_for(name, it.name()));
+        let mut own = EXCLUDED.iter().filter(|names| names.iter().any(is_self));
         !own.any(|names| names.iter().all(is_there))
     }
 }
@@ -53,7 +73,7 @@ fn pairs_of(values: &[Value]) -> impl Iterator<Item = Pair> {
     let all = values
         .iter()
         .flat_map(|one| values.iter().map(|other| (*one, *other)));
-    all.filter(|(one, other)| one.0 < other.0)
+    all.filter(|(one, other)| one.0 < other.0 && other.0 < CHOICES.len())
 }
 
 /// Returns all pairs that a run can have.
@@ -70,13 +90,14 @@ pub(super) struct Drawn(Vec<Value>);
 
 /// Returns each seed from `first` on, with what it draws. That does not depend on `first`.
 pub(super) fn seeds_from(first: u64) -> impl Iterator<Item = (u64, Drawn)> {
-    let mut missing = BTreeSet::new();
+    let (mut missing, mut turns) = (BTreeSet::new(), BTreeMap::new());
     let from_block = (first - first % BLOCK_SEEDS..=u64::MAX).map(move |seed| {
         if seed % BLOCK_SEEDS == 0 {
             missing = possible_pairs();
+            turns.clear();
         }
         let mut rng = StdRng::seed_from_u64(seed);
-        let drawn = loop {
+        let mut drawn = loop {
             if let Some(drawn) = attempt(&missing, &mut rng) {
                 break drawn;
             }
@@ -84,6 +105,7 @@ pub(super) fn seeds_from(first: u64) -> impl Iterator<Item = (u64, Drawn)> {
         for pair in drawn.pairs() {
             missing.remove(&pair);
         }
+        add_dependent(&mut drawn.0, &mut turns, &mut rng);
         (seed, drawn)
     });
     from_block.skip_while(move |(seed, _)| *seed < first)
@@ -113,6 +135,22 @@ fn attempt(missing: &BTreeSet<Pair>, rng: &mut StdRng) -> Option<Drawn> {
     Some(Drawn(values))
 }
 
+/// Adds a value of each dependent choice. After the same dependent values, those that fit take turns. So a block has
+/// as many combinations as it can. `turns` counts them.
+fn add_dependent(values: &mut Vec<Value>, turns: &mut BTreeMap<Vec<Value>, u64>, rng: &mut StdRng) {
+    for choice in CHOICES.len()..choices().count() {
+        let mut fitting = Vec::from_iter(Value::of_choice(choice).filter(|it| it.fits(values)));
+        fitting.shuffle(rng);
+        let path = |next: Value| [&values[CHOICES.len()..], &[next]].concat();
+        let next = fitting.iter().min_by_key(|it| turns.get(&path(**it)));
+        let next = *next.expect("the first value always fits");
+        if fitting.len() > 1 {
+            *turns.entry(path(next)).or_default() += 1;
+        }
+        values.push(next);
+    }
+}
+
 impl Drawn {
     pub fn names(&self) -> Vec<&'static str> {
         self.0.iter().map(|value| value.name()).collect()
@@ -138,6 +176,7 @@ impl Drawn {
             for flag in of_run.split_whitespace() {
                 match flag.strip_prefix("--nemesis=") {
                     Some(names) => nemeses.push(names),
+                    None if flags.iter().any(|it| it == flag) => {}
                     None => flags.push(flag.to_owned()),
                 }
             }
@@ -166,9 +205,10 @@ mod tests {
             for (seed, drawn) in seeds_from(block * BLOCK_SEEDS).take(BLOCK_SEEDS as usize) {
                 pairs.extend(drawn.pairs());
                 let names = drawn.names();
-                assert_eq!(names.len(), CHOICES.len());
+                assert_eq!(names.len(), choices().count());
+                let is_drawn = |pattern: &&str| names.iter().any(|it| stands_for(pattern, it));
                 for excluded in EXCLUDED {
-                    assert!(!excluded.iter().all(|it| names.contains(it)), "seed {seed}");
+                    assert!(!excluded.iter().all(is_drawn), "seed {seed}");
                 }
             }
             assert!(pairs == possible_pairs(), "block {block}");
@@ -185,8 +225,29 @@ mod tests {
                 left_out.retain(|name| *name != fault.name());
             }
         }
-        // The first takes minutes, and the second starves the other runs of the suite.
-        assert_eq!(left_out, ["slow-install", "busy-machine"]);
+        // The first is part of a cut. The second takes minutes, and the third starves the other runs of the suite.
+        assert_eq!(left_out, ["zone-power", "slow-install", "busy-machine"]);
+    }
+
+    #[test]
+    fn many_of_the_first_seeds_cut_a_home_off_and_each_dependent_value_is_drawn() {
+        let seeds = Vec::from_iter(seeds_from(1).take(100).map(|(_, drawn)| drawn.names()));
+        let count = |wanted: &[&str]| {
+            let has =
+                |names: &[&str], pattern: &str| names.iter().any(|it| stands_for(pattern, it));
+            let has_all = |names: &&Vec<&str>| wanted.iter().all(|it| has(names, it));
+            seeds.iter().filter(has_all).count()
+        };
+        assert!(count(&["cut-home*"]) >= 35, "{}", count(&["cut-home*"]));
+        for (name, _) in DEPENDENT_CHOICES.iter().flat_map(|choice| choice.values) {
+            assert!(count(&[name]) >= 5, "{name}");
+        }
+        for rights in ["no-users", "default-rights", "stale-refuse", "stale-serve"] {
+            assert!(
+                count(&["cut-home*", "survive-node", rights]) > 0,
+                "{rights}"
+            );
+        }
     }
 
     #[test]
@@ -197,11 +258,11 @@ mod tests {
     #[test]
     fn values_have_unique_names_and_exclusions_use_them() {
         let mut names = BTreeSet::new();
-        for (name, _) in CHOICES.iter().flat_map(|choice| choice.values) {
+        for (name, _) in choices().flat_map(|choice| choice.values) {
             assert!(names.insert(*name), "{name}");
         }
         for name in EXCLUDED.concat() {
-            assert!(names.contains(name), "{name}");
+            assert!(names.iter().any(|it| stands_for(name, it)), "{name}");
         }
     }
 }
