@@ -129,7 +129,7 @@ pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, E
 /// Returns whether an empty keyspace needs nothing from a backup that has only its settings.
 fn has_settings_of(saved: &Saved, present: &LiveKeyspace) -> bool {
     let (is_unfinished, own) = (present.record.restored_revision > 0, present.settings());
-    !is_unfinished && (own == saved.settings || own != KeyspaceSettings::default())
+    !is_unfinished && (own == saved.settings || !settings::is_unset(&own))
 }
 
 fn step(

@@ -1,6 +1,6 @@
 //! Decides the settings of a restored keyspace. It is pure.
 
-use holdfast_proto::v1::{KeyspaceSettings, SurvivalGoal};
+use holdfast_proto::v1::{KeyspaceSettings, StaleRights, SurvivalGoal};
 
 use crate::{Error, Live, LiveKeyspace, Request, Saved};
 
@@ -38,7 +38,40 @@ pub(crate) fn not_restored(saved: &Saved, present: &LiveKeyspace) -> Vec<String>
 pub(crate) fn own(saved: &Saved, live: &Live) -> Option<KeyspaceSettings> {
     let present = live.keyspaces.get(&saved.target)?.settings();
     // An undo also undoes what the restore did to the settings.
-    (present != KeyspaceSettings::default() && !saved.is_kept).then_some(present)
+    (!is_unset(&present) && !saved.is_kept).then_some(present)
+}
+
+/// Returns whether a keyspace has no settings that an operator must have given it. A new cluster can make the choice
+/// about stale rights by itself.
+pub(crate) fn is_unset(settings: &KeyspaceSettings) -> bool {
+    let unset = KeyspaceSettings {
+        stale_rights: settings.stale_rights,
+        ..KeyspaceSettings::default()
+    };
+    *settings == unset
+}
+
+/// Returns the choice about stale rights for a target that takes the backup's settings.
+fn stale_rights(saved: &Saved, live: &Live) -> StaleRights {
+    let of = |name: &str| Some(live.keyspaces.get(name)?.settings().stale_rights());
+    let (source, target) = (of(&saved.contents.header.name), of(&saved.target));
+    let later = saved
+        .later_settings
+        .iter()
+        .map(KeyspaceSettings::stale_rights);
+    let chosen = match saved.settings.stale_rights() {
+        StaleRights::Unspecified if !saved.is_kept => target.unwrap_or_default(),
+        chosen => chosen,
+    };
+    // Like a limit on zones, a refusal also covers data from before it was chosen, and a copy under another name.
+    let is_refused = later
+        .chain(source)
+        .chain(target)
+        .any(|it| it == StaleRights::Refuse);
+    if chosen == StaleRights::Serve && is_refused {
+        return StaleRights::Refuse;
+    }
+    chosen
 }
 
 /// Returns the settings of a restored keyspace, or refuses to lift a limit on its zones.
@@ -50,6 +83,9 @@ pub(crate) fn decide(
     let of = |name: &str| live.keyspaces.get(name).map(LiveKeyspace::settings);
     let own = own(saved, live);
     let mut settings = own.clone().unwrap_or_else(|| saved.settings.clone());
+    if own.is_none() {
+        settings.set_stale_rights(stale_rights(saved, live));
+    }
     // A limit also covers data from before it was set, and a copy under another name.
     let present = [of(&saved.contents.header.name), of(&saved.target)];
     let limits = saved.later_settings.iter().chain(present.iter().flatten());
@@ -204,6 +240,45 @@ mod tests {
         };
         assert_eq!(warnings("a"), "");
         assert!(warnings("").contains("zones is none, and a in the backup"));
+    }
+
+    #[test]
+    fn a_restore_keeps_the_choice_about_stale_rights_and_lifts_no_refusal() {
+        use StaleRights::{Refuse, Serve, Unspecified};
+        let with = |choice: StaleRights, owner: &str| KeyspaceSettings {
+            stale_rights: choice.into(),
+            owner: owner.into(),
+            ..Default::default()
+        };
+        for (then, last, target, expected) in [
+            (Serve, Serve, None, Serve),
+            (Serve, Serve, Some(with(Unspecified, "")), Serve),
+            (Serve, Refuse, None, Refuse),
+            (Serve, Serve, Some(with(Refuse, "")), Refuse),
+            (Serve, Serve, Some(with(Unspecified, "own")), Unspecified),
+            (Unspecified, Serve, None, Unspecified),
+            (Unspecified, Unspecified, Some(with(Serve, "")), Serve),
+            (Refuse, Refuse, Some(with(Serve, "")), Refuse),
+        ] {
+            let saved = Saved {
+                target: "copy".into(),
+                settings: with(then, "shop"),
+                later_settings: vec![with(last, "shop")],
+                ..Saved::default()
+            };
+            let mut live = Live::default();
+            if target.is_some() {
+                let keyspace = live.keyspaces.entry("copy".into()).or_default();
+                keyspace.record.settings.clone_from(&target);
+            }
+            let settings = decide(&saved, &live, &Request::default()).unwrap();
+            let owner = target
+                .as_ref()
+                .map(|it| &*it.owner)
+                .filter(|it| !it.is_empty());
+            let expected = with(expected, owner.unwrap_or("shop"));
+            assert_eq!(settings, expected, "{then:?}, {last:?}, {target:?}");
+        }
     }
 
     #[test]
