@@ -71,6 +71,7 @@ mod quota;
 mod recorded_tls;
 mod refusals;
 mod renaming;
+mod stale_rights;
 mod standing;
 mod starting;
 mod stop_tasks;
@@ -343,6 +344,7 @@ impl Node {
                     inner.context.access.policies.follow(),
                     inner.load(first_restore, import),
                     quota::apply(&inner.context),
+                    stale_rights::apply(&inner.context),
                 );
             }
         });

@@ -119,7 +119,7 @@ fn role_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut Role
 }
 
 /// Returns the keyspace, key and range end, which identify and order the permissions of a role.
-fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
+pub(crate) fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
     match &given.perm {
         Some(perm) => (&given.keyspace, &perm.key, &perm.range_end),
         None => (&given.keyspace, b"", b""),

@@ -21,6 +21,7 @@ mod password;
 mod policy;
 mod quota;
 mod refusal;
+mod revocation;
 mod token;
 mod turns;
 mod uses;
@@ -33,6 +34,7 @@ pub use self::{
     policy::Policy,
     quota::{Client, Exceeded, Held, Quotas, Resource},
     refusal::Refusal,
+    revocation::is_revocation,
     token::{KeyError, Tokens},
     uses::{Mode, Use, UsesKeys},
 };

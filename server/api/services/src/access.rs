@@ -74,7 +74,7 @@ impl Access {
         standing: watch::Receiver<Outward>,
     ) -> Result<Self, AccessError> {
         Ok(Self {
-            policies: Policies::new(registry, standing, config.auth.staleness_max_ms),
+            policies: Policies::new(registry, standing, config),
             audit: AuditLog::open(&config.audit, config.node.id)?.map(Arc::new),
             tokens: Tokens::load(&config.auth)?,
             passwords: Passwords::new(config.auth.bcrypt_cost),

@@ -144,6 +144,7 @@ impl ServiceContext {
         }
         if self.access.policies.known().is_enabled() {
             warnings.extend(self.gossip.transport.trust.weak_rule_warning());
+            warnings.extend(self.registry.stale_rights_warning());
         }
         warnings.extend(self.backups.warnings());
         let dropped = self.access.audit.as_deref().map_or(0, AuditLog::dropped);

@@ -152,7 +152,7 @@ impl FirstRestore {
         let (record, written_at) = cluster.0.registry.first_restore()?;
         if record.is_over {
             // The users were written before the record, so they are in force before the first request.
-            cluster.0.access.policies.refresh_from_replica()?;
+            cluster.0.access.policies.refresh_from_replica().await?;
             return Ok(!cluster.runs_dropped_keyspace()?);
         }
         if written_at > 0 {

@@ -293,7 +293,7 @@ impl ServiceContext {
             tokio::time::sleep_until(again.into()).await;
             // The replicas may have moved, so refresh the registry. If that fails, try the known replicas again.
             let known_by = give_up_at.min(self.reporter.deadline(limits::LEADER_SILENCE_MAX));
-            if let Ok(contents) = self.registry.read(known_by).await
+            if let Some(contents) = self.registry.read_if_connected(known_by).await
                 && !contents.keyspaces.contains_key(elsewhere.keyspace())
             {
                 return Err(if outcome_unknown {

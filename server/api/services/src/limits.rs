@@ -165,6 +165,9 @@ pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// confirm its copy of the auth policy. It is longer than a failover. It may be fixed because the leader must count as
 /// lost too.
 pub const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
+/// Delay before a node tries again to save its rights and to confirm a revocation. It may be fixed because no request
+/// waits for that.
+pub const RIGHTS_SAVED_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Maximum age of a read index that still proves to a `hasleader` request that a leader exists. With an older one, the
 /// request waits for a new proof.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);

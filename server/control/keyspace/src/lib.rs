@@ -45,6 +45,7 @@ mod registry;
 pub mod replacement;
 pub mod revisions;
 pub mod roster;
+pub mod stale_rights;
 pub mod switches;
 
 use std::{
@@ -61,7 +62,7 @@ pub use self::{
     event_recorder::EventRecorder,
     lifecycle::{Assignment, Lifecycle, LifecycleError},
     reconciler::Reconciler,
-    registry::{ChangeError, Contents, Registry},
+    registry::{ChangeError, Contents, PolicyChanges, Registry},
 };
 use self::{
     changed::Changed, deletion::Deletion, forwarded_writes::ForwardedWrites,

@@ -20,6 +20,8 @@ pub const KEYSPACE_ZONE_CHARACTERS_MAX: usize = 256;
 pub const KEYSPACE_FAILOVER_ZONES_MAX: usize = 32;
 /// Voters of a keyspace. More would slow writes down and add no safety. Beyond: refused.
 pub const KEYSPACE_REPLICAS_MAX: u32 = 9;
+/// Keyspaces that one warning names. At the bound: it says that there are more.
+pub const WARNED_KEYSPACES_MAX: usize = 10;
 
 // ---- compaction ---------------------------------------------------------------------------------
 

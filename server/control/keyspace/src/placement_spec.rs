@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
 use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive, Unmet};
-use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, Roster, SurvivalGoal};
+use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, Roster, StaleRights, SurvivalGoal};
 
 use super::{
     registry::{ChangeError, Contents},
@@ -41,6 +41,13 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
     let survive = settings.survive;
     if SurvivalGoal::try_from(survive).is_err() {
         return refuse("survive", &survive, "must be node or zone");
+    }
+    if StaleRights::try_from(settings.stale_rights).is_err() {
+        return refuse(
+            "stale_rights",
+            &settings.stale_rights,
+            "must be refuse or serve",
+        );
     }
     if settings.replicas > REPLICAS_MAX {
         let right = format!("must be at most {REPLICAS_MAX}");

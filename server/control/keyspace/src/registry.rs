@@ -21,6 +21,7 @@ mod cluster;
 mod error;
 mod policy;
 pub(crate) mod records;
+mod revocations;
 
 use std::{
     sync::{Arc, Weak},
@@ -37,6 +38,7 @@ use tokio::sync::watch;
 
 pub use self::{
     error::{ChangeError, ReadError},
+    policy::PolicyChanges,
     records::Contents,
 };
 use holdfast_consensus::{
@@ -160,6 +162,15 @@ impl Registry {
         Ok(self.local(&system)?)
     }
 
+    /// Like [`Self::read`], for a caller that can do with the local registry. Gives up at once if this node is cut off
+    /// from `system`, so that such callers do not each wait until their deadline.
+    pub async fn read_if_connected(&self, deadline: Instant) -> Option<Arc<Contents>> {
+        if self.system()?.leader_stays_lost() {
+            return None;
+        }
+        self.read(deadline).await.ok()
+    }
+
     /// Reads the record of one keyspace linearizably.
     pub async fn describe(&self, name: &str, deadline: Instant) -> Result<Keyspace, ChangeError> {
         let contents = self.read(deadline).await?;
@@ -267,8 +278,18 @@ impl Registry {
             let contents = self.read(deadline).await?;
             let found = contents.keyspaces.get(name).cloned();
             let mut keyspace = found.ok_or_else(|| ChangeError::Unknown(name.to_owned()))?;
+            let serves = |it: &Keyspace| {
+                it.settings
+                    .as_ref()
+                    .is_some_and(|it| it.serves_stale_rights())
+            };
+            let served = serves(&keyspace);
             alter(&contents, &mut keyspace)?;
             let mut change = records::alter(&keyspace, contents.revision);
+            if served && !serves(&keyspace) {
+                // A node that has not heard of this goes on serving, as after any other revocation.
+                change.success.extend(self.revocation());
+            }
             for copy in confined_copies(&contents, &keyspace) {
                 let of_copy = records::alter(&copy, contents.revision);
                 change.compare.extend(of_copy.compare);

@@ -129,6 +129,13 @@ impl Access {
         };
         let (claim, admitted) = self.admit(port, method, claim, &head.headers).await;
         note(&claim);
+        if let (Port::Clients(origin), Who::Watcher | Who::User, Ok(())) =
+            (port, method.1, &admitted)
+            && !self.policies.known().is_enabled()
+        {
+            // No user is needed, although a node that has restarted in a cut cannot confirm that.
+            origin.valve.open();
+        }
         let (identity, of_user) = (claim.identity, claim.of_user);
         if let Some(keyspace) = &of_user {
             // A name that is no valid metadata becomes an unknown keyspace, and not `default`.
@@ -270,7 +277,8 @@ impl Access {
             Who::Anyone => Ok(()),
             Who::Observer | Who::RootObserver | Who::Seeker => self.policies.confirm_any().await,
             Who::Rescuer => self.policies.confirm_if_possible().await,
-            Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
+            Who::Watcher | Who::User => self.policies.confirm_for(claim.keyspace()).await,
+            Who::Root => self.policies.confirm().await,
         };
         let confirmed = if who.is_privileged() {
             confirmed.and_then(|()| self.policies.check_knows_cluster())
@@ -281,7 +289,7 @@ impl Access {
             let known = self.claim(port, &self.policies.known(), claim.named, headers);
             return (known, confirmed);
         }
-        let rights = declared(rpc).rights;
+        let (rights, confirmed_for) = (declared(rpc).rights, claim.of_user.clone());
         let decided = self.policies.decide(|policy| {
             claim = self.claim(port, policy, claim.named, headers);
             let (identity, keyspace) = (&claim.identity, claim.keyspace());
@@ -298,6 +306,13 @@ impl Access {
             }
         });
         let decided: Result<(), Refusal> = decided.await;
+        // A newer policy can give the user another default keyspace, which may refuse stale rights.
+        if matches!(who, Who::Watcher | Who::User) && claim.of_user != confirmed_for {
+            let confirmed = Box::pin(self.policies.confirm_for(claim.keyspace())).await;
+            if confirmed.is_err() {
+                return (claim, confirmed);
+            }
+        }
         match who {
             Who::Watcher | Who::Seeker => (claim, Ok(())),
             _ => (claim, decided.map_err(status::refused)),

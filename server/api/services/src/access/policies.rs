@@ -3,9 +3,14 @@
 //! - A refusal is checked again against the latest policy. So a grant works on every node as soon as it is
 //!   acknowledged.
 //! - A request for data is allowed only by a copy that is at most `auth.staleness_max_ms` old. This bounds how long a
-//!   revoked permission can still work. Only a snapshot is exempt.
+//!   revoked permission can still work. A snapshot is exempt, and so is a keyspace that has chosen to serve with
+//!   last-known rights (`last_known.rs`).
+//! - A restart brings back no right whose revocation this node has acted on (`floor.rs`).
 //! - A node that has been without a quorum for some time does not wait for one.
 //! - A cluster that has never used authentication has no overhead, and its requests need no quorum of `system`.
+
+mod floor;
+mod last_known;
 
 use std::{
     sync::{
@@ -15,7 +20,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_access::{Change, Identity, Policy, Refusal, limits::POLICY_BYTES_MAX};
+use futures_util::future::BoxFuture;
+use holdfast_access::{Change, Identity, Policy, Refusal, is_revocation, limits::POLICY_BYTES_MAX};
+use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_keyspace::{ChangeError, Registry, roster::features};
 use holdfast_proto::metadata::CALLER;
@@ -26,6 +33,7 @@ use prost::Message;
 use tokio::sync::watch;
 use tonic::Status;
 
+use self::floor::Floor;
 use crate::{limits, status};
 
 /// An auth policy, and the revision of the `system` keyspace that wrote it. The revision is 0 if no policy was ever
@@ -53,6 +61,11 @@ pub struct Policies {
     started: Instant,
     /// When a wait for the quorum of `system` last ended because the quorum was lost.
     gave_up_at: Mutex<Option<Instant>>,
+    /// When the last wait began that has failed to confirm the policy for a request for data.
+    unconfirmed_at: Mutex<Option<Instant>>,
+    /// The revision of the latest revocation that the copy has, or 0.
+    revoked_at: watch::Sender<i64>,
+    floor: Floor,
 }
 
 fn unknown(why: impl std::fmt::Display) -> Status {
@@ -65,18 +78,21 @@ impl Policies {
     pub(super) fn new(
         registry: Arc<Registry>,
         standing: watch::Receiver<Outward>,
-        staleness_max_ms: u64,
+        config: &Config,
     ) -> Self {
         Self {
             registry,
             standing,
-            staleness_max: Duration::from_millis(staleness_max_ms),
+            staleness_max: Duration::from_millis(config.auth.staleness_max_ms),
             stored: watch::Sender::default(),
             read_at: AtomicI64::new(0),
             was_current: AtomicBool::new(false),
             has_default_keyspaces: AtomicBool::new(false),
             started: Instant::now(),
             gave_up_at: Mutex::default(),
+            unconfirmed_at: Mutex::default(),
+            revoked_at: watch::Sender::new(0),
+            floor: Floor::open(&config.node.data_dir),
         }
     }
 
@@ -127,16 +143,42 @@ impl Policies {
         self.registry.system().ok_or_else(not_running)
     }
 
-    /// Updates the copy of the policy from the local replica of `system`.
-    fn refresh(&self, system: &Group) -> Result<(), Status> {
+    fn read_revision(&self) -> i64 {
+        self.read_at.load(Ordering::Acquire)
+    }
+
+    fn floor_revision(&self) -> Option<i64> {
+        self.floor.revision(self.registry.members.cluster_id())
+    }
+
+    /// Returns whether the copy may lack a revocation that this node has acted on before its start.
+    fn has_forgotten(&self) -> bool {
+        self.floor_revision()
+            .is_some_and(|floor| self.read_revision() < floor)
+    }
+
+    /// Updates the copy of the policy from the local replica of `system`. Waits for the disk after a revocation.
+    async fn refresh(&self, system: &Group) -> Result<(), Status> {
         let revision = system.read().0.revisions.current;
-        if self.read_at.load(Ordering::Acquire) >= revision {
+        if self.read_revision() >= revision {
             return Ok(());
         }
+        Box::pin(self.read_again(system, revision)).await
+    }
+
+    async fn read_again(&self, system: &Group, revision: i64) -> Result<(), Status> {
         let known_at = self.stored.borrow().written_at;
-        if let Some((record, written_at)) =
-            Registry::policy_after(system, known_at).map_err(unknown)?
-        {
+        let found = Registry::policy_changes(system, known_at).map_err(unknown)?;
+        let revoked_at = found.revoked_at;
+        if revoked_at > *self.revoked_at.borrow() {
+            let raised = self
+                .floor
+                .raise(self.registry.members.cluster_id(), revoked_at);
+            let raised = tokio::time::timeout(limits::REQUEST_TIMEOUT_DEFAULT, raised).await;
+            let raised = raised.map_err(|_| unknown("its disk has stalled"))?;
+            raised.map_err(unknown)?;
+        }
+        if let Some((record, written_at)) = found.record {
             let policy = Arc::new(Policy::new(record));
             let has_defaults = policy.has_default_keyspaces();
             self.stored.send_if_modified(|stored| {
@@ -149,22 +191,32 @@ impl Policies {
                 is_newer
             });
         }
-        self.read_at.fetch_max(revision, Ordering::AcqRel);
+        self.read_at
+            .fetch_max(revision.max(revoked_at), Ordering::AcqRel);
+        self.revoked_at.send_if_modified(|known| {
+            let is_newer = revoked_at > *known;
+            *known = revoked_at.max(*known);
+            is_newer
+        });
         Ok(())
     }
 
     /// Updates the copy of the policy with all that the local replica of `system` has applied.
-    pub(crate) fn refresh_from_replica(&self) -> Result<(), Status> {
-        self.refresh(&*self.system()?)
+    pub(crate) async fn refresh_from_replica(&self) -> Result<(), Status> {
+        self.refresh(&*self.system()?).await
     }
 
-    /// Keeps the copy of the policy up to date with the `system` keyspace. Never returns.
-    pub async fn follow(&self) {
+    /// Keeps the copy of the policy up to date with the `system` keyspace, and on disk. Never returns.
+    pub fn follow(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { tokio::join!(self.follow_system(), self.keep_on_disk()).0 })
+    }
+
+    async fn follow_system(&self) {
         loop {
             let changed = self.next_change_of_system();
             if let Ok(system) = self.system() {
                 // Ignore the error here. The next request that needs the policy reports it.
-                let _ = self.refresh(&system);
+                let _ = self.refresh(&system).await;
             }
             changed.await;
         }
@@ -189,8 +241,8 @@ impl Policies {
         }
     }
 
-    /// Succeeds if the copy of the policy is fresh enough to authorize a request for data.
-    pub(crate) async fn confirm(&self) -> Result<(), Status> {
+    /// Succeeds if the copy of the policy is at most `auth.staleness_max_ms` old.
+    pub(super) async fn confirm(&self) -> Result<(), Status> {
         if !self.may_be_enabled() {
             return Ok(());
         }
@@ -207,12 +259,12 @@ impl Policies {
         });
         confirmed.await.map_err(|why| {
             unknown(format_args!(
-                "{why}; no quorum has confirmed them within auth.staleness_max_ms ({:?}); restore the quorum, or raise \
-                 that setting to serve longer without one",
+                "{why}; no quorum has confirmed them within auth.staleness_max_ms ({:?}); restore the quorum; only \
+                 keyspaces with `--stale-rights serve` serve their data without one",
                 self.staleness_max
             ))
         })?;
-        self.refresh(&system)?;
+        self.refresh(&system).await?;
         if self.stored.borrow().policy.is_enabled() {
             return Ok(());
         }
@@ -238,16 +290,17 @@ impl Policies {
 
     /// Like [`Self::confirm`], but without a quorum it accepts a stale copy that has authentication on.
     pub(super) async fn confirm_if_possible(&self) -> Result<(), Status> {
-        match self.confirm().await {
-            Err(_) if self.is_known_to_be_enabled() => Ok(()),
-            confirmed => confirmed,
+        let confirmed = self.confirm().await;
+        if confirmed.is_err() && self.is_known_to_be_enabled().await {
+            return Ok(());
         }
+        confirmed
     }
 
-    fn is_known_to_be_enabled(&self) -> bool {
+    async fn is_known_to_be_enabled(&self) -> bool {
         // Update the copy first, because the replica may have started only a moment ago.
-        let refreshed = self.system().and_then(|system| self.refresh(&system));
-        refreshed.is_ok() && self.known().is_enabled()
+        let refreshed = self.refresh_from_replica().await;
+        refreshed.is_ok() && self.known().is_enabled() && !self.has_forgotten()
     }
 
     /// Returns the latest policy if a quorum answers soon, and otherwise the local copy. Operators must be able to sign
@@ -256,18 +309,23 @@ impl Policies {
         if !self.may_be_enabled() && self.registry.system().is_none() {
             return Ok(self.known());
         }
-        let caught_up = self.catch_up_soon().await;
-        let policy = self.known();
-        match caught_up {
-            Err(status) if !policy.is_enabled() && self.may_be_enabled() => Err(status),
-            _ => Ok(policy),
+        if let Err(status) = self.catch_up_soon().await {
+            let is_in_doubt = if self.known().is_enabled() {
+                self.has_forgotten()
+            } else {
+                self.may_be_enabled()
+            };
+            if is_in_doubt && !self.has_last_known().await {
+                return Err(status);
+            }
         }
+        Ok(self.known())
     }
 
     /// Succeeds if the node has a copy of the policy, however stale. This suffices for status requests, which must work
     /// without a quorum.
     pub(super) async fn confirm_any(&self) -> Result<(), Status> {
-        if self.stored.borrow().written_at > 0 {
+        if self.stored.borrow().written_at > 0 && !self.has_forgotten() {
             return Ok(());
         }
         self.confirm().await
@@ -278,7 +336,8 @@ impl Policies {
         let system = self.system()?;
         let confirmed = system.linearizable(deadline).await;
         confirmed.map_err(|error| status::group(&error))?;
-        self.refresh(&system)?;
+        let refreshed = tokio::time::timeout_at(deadline.into(), self.refresh(&system)).await;
+        refreshed.map_err(|_| unknown("its disk has stalled"))??;
         self.was_current.store(true, Ordering::Release);
         Ok(())
     }
@@ -361,7 +420,10 @@ impl Policies {
             if adds && record.encoded_len() > POLICY_BYTES_MAX {
                 return Err(status::refused(Refusal::PolicyTooLarge));
             }
-            let written = self.registry.write_policy(&record, written_at, deadline);
+            let revokes = is_revocation(before, &record);
+            let written = self
+                .registry
+                .write_policy(&record, written_at, revokes, deadline);
             if written.await.map_err(status::registry)? {
                 // The change has taken effect even if this read fails.
                 let _ = self.catch_up(deadline).await;

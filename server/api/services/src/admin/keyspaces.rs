@@ -6,7 +6,7 @@ use std::{
 };
 
 use holdfast_consensus::raft::NodeId;
-use holdfast_keyspace::{ChangeError, Contents, name, placement_spec};
+use holdfast_keyspace::{ChangeError, Contents, name, placement_spec, stale_rights};
 use holdfast_proto::v1::{
     AlterKeyspaceRequest, AlterKeyspaceResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
     DescribeKeyspaceRequest, DescribeKeyspaceResponse, DropKeyspaceRequest, DropKeyspaceResponse,
@@ -127,11 +127,12 @@ fn take(
             "availability_ppm" => settings.availability_ppm = given.availability_ppm,
             "latency" => settings.latency = given.latency,
             "auto_compaction" => settings.auto_compaction = given.auto_compaction,
+            "stale_rights" => settings.stale_rights = given.stale_rights,
             other => {
                 let other = placement_spec::beginning(other);
                 return Err(format!(
                     "fields: {other} is not one of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
-                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction, zones"
+                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction, zones, stale_rights"
                 ));
             }
         }
@@ -155,6 +156,9 @@ impl Keyspaces for KeyspacesService {
         let cluster = self.cluster();
         let registry = &self.context.registry;
         let place = |contents: &Contents| {
+            let (mut settings, roster) = (settings.clone(), registry.members.now());
+            let all_serve = self.context.config.auth.serve_stale_rights;
+            stale_rights::choose_for_new(&mut settings, &roster, all_serve)?;
             placement_spec::place(&request.name, &settings, &cluster, contents)
         };
         let mut created = registry.create(&request.name, place, deadline).await;
@@ -224,7 +228,9 @@ impl Keyspaces for KeyspacesService {
         let cluster = self.cluster();
         let alter = |contents: &Contents, keyspace: &mut Keyspace| {
             let settings = keyspace.settings.get_or_insert_default();
+            let (before, roster) = (settings.clone(), self.context.registry.members.now());
             take(settings, &given, &request.fields).map_err(ChangeError::Refused)?;
+            stale_rights::choose_for_altered(&before, settings, &request.fields, &roster)?;
             placement_spec::check_altered(keyspace, &request.fields, &cluster, contents)
         };
         let altered = self

@@ -69,7 +69,8 @@ pub(super) async fn refresh(context: &ServiceContext, keyspace: &str) {
         return;
     };
     let deadline = context.reporter.deadline(limits::REMOTE_HEADER_WAIT_MAX);
-    let both = async { tokio::join!(context.registry.read(deadline), ask_leader(context, id)) };
+    let raised = context.registry.read_if_connected(deadline);
+    let both = async { tokio::join!(raised, ask_leader(context, id)) };
     let _ = timeout_at(deadline.into(), both).await;
 }
 

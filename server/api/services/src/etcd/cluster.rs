@@ -115,7 +115,7 @@ impl Cluster for ClusterService {
             // recently, so ignore the error.
             let soon = context::deadline(request.metadata())
                 .min(self.context.reporter.deadline(limits::LEADER_SILENCE_MAX));
-            let _ = self.context.registry.read(soon).await;
+            self.context.registry.read_if_connected(soon).await;
         }
         Ok(Response::new(MemberListResponse {
             // As in etcd, the header of a member list has no revision.

@@ -145,7 +145,11 @@ impl Queues {
         let limits = &context.config.limits;
         validate::txn(txn, limits.txn_ops_max).map_err(status::invalid)?;
         validate::size(txn.encoded_len(), limits.request_bytes_max).map_err(status::invalid)?;
-        context.access.policies.confirm().await?;
+        context
+            .access
+            .policies
+            .confirm_for(&self.target.keyspace)
+            .await?;
         context.permitted_group(&self.request(txn.clone())).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
         group.count_write();
@@ -213,7 +217,11 @@ impl Keyspace for Queues {
         let context = &self.target.context;
         if let Some(group) = self.target.healthy_replica() {
             // The call may have waited long for the lock, so check that the auth policy is still fresh.
-            context.access.policies.confirm().await?;
+            context
+                .access
+                .policies
+                .confirm_for(&self.target.keyspace)
+                .await?;
             let kv = KvService::new(context.clone(), context.reads.clone());
             let read = kv.answer_txn(self.request(txn.clone()));
             if let Some(answer) = self.while_healthy(&group, read).await {

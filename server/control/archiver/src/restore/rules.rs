@@ -1,10 +1,10 @@
 //! Decides the record of a restored keyspace: its settings, its voters and the revision at which it continues.
 
-use holdfast_keyspace::{Contents, placement_spec, replacement, revisions::Clock};
+use holdfast_keyspace::{Contents, placement_spec, replacement, revisions::Clock, stale_rights};
 use holdfast_mvcc as mvcc;
 use holdfast_placement::Cluster;
 use holdfast_proto::v1::{
-    BeginRestoreRequest, Keyspace, KeyspaceSettings, PlannedKeyspace, RestoreRequest,
+    BeginRestoreRequest, Keyspace, KeyspaceSettings, PlannedKeyspace, RestoreRequest, StaleRights,
 };
 
 use super::error::{RestoreError, invalid, refused};
@@ -50,9 +50,26 @@ pub(super) fn check_as_planned(
         settings: present.and_then(|it| it.settings.clone()),
     };
     match &request.planned {
-        Some(planned) if *planned != now => Err(changed_meanwhile(name)),
+        Some(planned) if *planned != now && *planned != as_older_programs_see(now) => {
+            Err(changed_meanwhile(name))
+        }
         _ => Ok(()),
     }
+}
+
+/// An older `holdfastctl` does not see that a keyspace serves with stale rights. Its restore can only end that.
+fn as_older_programs_see(keyspace: PlannedKeyspace) -> PlannedKeyspace {
+    PlannedKeyspace {
+        settings: keyspace.settings.clone().map(without_serving),
+        ..keyspace
+    }
+}
+
+fn without_serving(mut settings: KeyspaceSettings) -> KeyspaceSettings {
+    if settings.serves_stale_rights() {
+        settings.set_stale_rights(StaleRights::Unspecified);
+    }
+    settings
 }
 
 /// Returns the settings of a restored keyspace. A plan has chosen them. For a caller without one, the keyspace keeps
@@ -60,7 +77,9 @@ pub(super) fn check_as_planned(
 pub(super) fn settings(request: &RestoreRequest, present: Option<&Keyspace>) -> KeyspaceSettings {
     let given = request.begin.as_ref().and_then(|it| it.settings.clone());
     let own = present.and_then(|it| it.settings.clone());
-    let own = own.filter(|it| request.planned.is_none() && *it != KeyspaceSettings::default());
+    // A new cluster can choose by itself to serve with stale rights.
+    let is_set = |it: &KeyspaceSettings| without_serving(it.clone()) != KeyspaceSettings::default();
+    let own = own.filter(|it| request.planned.is_none() && is_set(it));
     own.or(given).unwrap_or_default()
 }
 
@@ -101,6 +120,10 @@ pub(super) fn place(
     let present = others.keyspaces.remove(name).unwrap_or_default();
     let present_settings = present.settings.unwrap_or_default();
     placement_spec::check(&settings).map_err(invalid)?;
+    // A cluster that can restore and has no such record yet is new, so it has all features.
+    if let Some(roster) = contents.recorded_roster() {
+        stale_rights::check_feature(&settings, roster).map_err(|why| refused(why.to_string()))?;
+    }
     let may_vote = Vec::from_iter(
         cluster
             .nodes

@@ -7,8 +7,14 @@ use holdfast_proto::v1::{
 };
 
 use super::{Membership, MembershipError};
-use crate::placement::{is_placed, observe::NodeReports, votes};
-use holdfast_keyspace::{ChangeError, SYSTEM_GROUP, roster::healing};
+use crate::{
+    limits,
+    placement::{is_placed, observe::NodeReports, votes},
+};
+use holdfast_keyspace::{
+    ChangeError, SYSTEM_GROUP,
+    roster::{features, healing},
+};
 
 pub(super) struct Overview {
     pub(super) keyspaces: Vec<Keyspace>,
@@ -18,7 +24,8 @@ pub(super) struct Overview {
 impl Membership {
     /// Returns the members and their replicas. Needs no quorum.
     pub async fn list(&self) -> Result<ListMembersResponse, MembershipError> {
-        let overview = Overview::take(self).await?;
+        let (overview, unreached) = tokio::join!(Overview::take(self), self.unreached());
+        let overview = overview?;
         let roster = self.registry.members.now();
         let leaderless = overview.all().filter(|(_, seen)| seen.leader.is_none());
         Ok(ListMembersResponse {
@@ -34,8 +41,19 @@ impl Membership {
                 .map(|(keyspace, _)| keyspace.name.clone())
                 .collect(),
             is_settled: overview.is_settled(&roster),
-            unreached_by_revocation: Vec::new(),
+            unreached_by_revocation: unreached?,
         })
+    }
+
+    /// Returns the members that lack the latest revocation.
+    async fn unreached(&self) -> Result<Vec<u64>, ChangeError> {
+        if self.registry.members.now().has_feature(features::AUTH) {
+            // The caller may have made a revocation through another node a moment ago.
+            let reporter = &self.placement.observer.reporter;
+            let deadline = reporter.deadline(limits::PLACED_WITHIN);
+            self.registry.read_if_connected(deadline).await;
+        }
+        self.registry.unreached_by_revocation()
     }
 }
 

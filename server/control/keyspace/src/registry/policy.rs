@@ -11,13 +11,18 @@
 use std::time::Instant;
 
 use holdfast_consensus::group::Group;
-use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, registry::PolicyRecord};
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, TxnRequest},
+    mvccpb::KeyValue,
+    registry::PolicyRecord,
+};
 use prost::Message;
 
-use super::{ChangeError, ReadError, Registry, records};
+use super::{ChangeError, ReadError, Registry, records, revocations::REVOCATION};
 use crate::roster::features;
 
 const POLICY: &str = "auth/policy";
+const AFTER_REVOCATION: &str = "auth/revocation\0";
 const HAS_DEFAULT_KEYSPACES: u8 = 0;
 
 fn encode(record: &PolicyRecord) -> Vec<u8> {
@@ -36,7 +41,29 @@ fn decode(mut kv: KeyValue) -> Result<PolicyRecord, ReadError> {
     records::decode(&kv)
 }
 
+/// What the local replica of `system` has about users and roles, at one revision.
+pub struct PolicyChanges {
+    /// The record and its revision, if it is newer than the caller's.
+    pub record: Option<(PolicyRecord, i64)>,
+    /// The revision of the latest revocation, or 0.
+    pub revoked_at: i64,
+}
+
 impl Registry {
+    /// Like [`Self::policy_after`], and also returns the latest revocation.
+    pub fn policy_changes(system: &Group, known_at: i64) -> Result<PolicyChanges, ReadError> {
+        let (mut record, mut revoked_at) = (None, 0);
+        for kv in records::stored(system, POLICY, AFTER_REVOCATION, false)? {
+            let written_at = kv.mod_revision;
+            if kv.key == REVOCATION {
+                revoked_at = written_at;
+            } else if kv.key == POLICY && written_at > known_at {
+                record = Some((decode(kv)?, written_at));
+            }
+        }
+        Ok(PolicyChanges { record, revoked_at })
+    }
+
     /// Returns the local record of users and roles and its revision, if it was written after revision `known_at`.
     pub fn policy_after(
         system: &Group,
@@ -76,10 +103,17 @@ impl Registry {
         &self,
         record: &PolicyRecord,
         read_at: i64,
+        is_revocation: bool,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let value = encode(record);
-        self.write_record(POLICY, value, read_at, deadline).await
+        let mut success = vec![records::put(POLICY, encode(record))];
+        success.extend(self.revocation().filter(|_| is_revocation));
+        let change = TxnRequest {
+            compare: vec![records::unchanged(POLICY, read_at)],
+            success,
+            failure: Vec::new(),
+        };
+        self.changed(change, deadline).await
     }
 }
 

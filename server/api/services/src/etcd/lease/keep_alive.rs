@@ -194,7 +194,7 @@ impl Keyspace {
     ) -> Result<Answers, Status> {
         let (access, reads) = (&self.context.access, &self.context.reads);
         if access.policies.may_be_enabled() {
-            access.policies.confirm().await?;
+            access.policies.confirm_for(&self.name).await?;
             let permitted =
                 access.permit_leases(&self.caller, group, Mode::Write, Some(ids.clone()), reads);
             Box::pin(permitted).await?;

@@ -196,7 +196,8 @@ impl StreamTask {
     async fn deliver(&mut self, source: &mut Source) -> Result<(), Interrupted> {
         let updates = source.updates().await?;
         let policies = &self.target.context.access.policies;
-        policies.confirm().await.map_err(Interrupted::Fatal)?;
+        let confirmed = policies.confirm_for(&self.target.keyspace).await;
+        confirmed.map_err(Interrupted::Fatal)?;
         self.end_forbidden(source);
         self.report(source, updates);
         Ok(())
@@ -290,7 +291,7 @@ impl StreamTask {
     ) -> Result<Result<i64, String>, Status> {
         let (context, caller) = (self.target.context.clone(), self.target.caller.clone());
         let access = &context.access;
-        access.policies.confirm().await?;
+        access.policies.confirm_for(&self.target.keyspace).await?;
         let permitted = access
             .permit_keys(&caller, &self.target.keyspace, request)
             .await;
