@@ -18,6 +18,7 @@ pub mod operate;
 mod peers;
 pub mod placement;
 pub mod restore;
+mod revocations;
 pub mod snapshot;
 pub mod status;
 pub mod txn;

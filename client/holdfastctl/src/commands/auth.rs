@@ -9,6 +9,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use holdfast_client::{Client, Password};
 use serde_json::json;
 
+use super::revocations;
 use crate::{
     args::ask_password,
     exit::{Code, Failure},
@@ -168,12 +169,38 @@ fn list(screen: &mut Screen, field: &str, names: &[String]) -> Result<(), Failur
 
 impl AccessCommand {
     pub async fn run(self, client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
+        let may_revoke = self.may_revoke();
         match self {
             Self::Auth(command) => auth(client, command, screen).await?,
             Self::User(command) => user(client, command, screen).await?,
             Self::Role(command) => role::run(client, command, screen).await?,
         }
+        if may_revoke {
+            revocations::report(client).await;
+        }
         Ok(Code::Ok)
+    }
+
+    /// `auth enable` is left out, because its caller has no user with which to ask afterwards.
+    fn may_revoke(&self) -> bool {
+        use role::{Access, RoleCommand as Role};
+        match self {
+            Self::Auth(command) => matches!(command, AuthCommand::RotateSecret),
+            Self::User(command) => matches!(
+                command,
+                UserCommand::Delete { .. }
+                    | UserCommand::Passwd { .. }
+                    | UserCommand::RevokeRole { .. }
+            ),
+            // It replaces a wider permission for the same keys.
+            Self::Role(Role::GrantPermission { access, .. }) => {
+                !matches!(access, Access::Readwrite)
+            }
+            Self::Role(command) => matches!(
+                command,
+                Role::Delete { .. } | Role::RevokePermission { .. } | Role::RevokeRight(_)
+            ),
+        }
     }
 }
 

@@ -3,20 +3,21 @@
 mod auto_compaction;
 mod objectives;
 mod settings;
+mod stale_rights;
 
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use holdfast_client::{
     Client,
-    proto::v1::{Keyspace, KeyspaceSettings, PlacedKeyspace, Replica, SurvivalGoal},
+    proto::v1::{Keyspace, KeyspaceSettings, PlacedKeyspace, Replica, StaleRights, SurvivalGoal},
 };
 use serde_json::{Value, json};
 
 use self::settings::{AUTO, Settings};
-use super::naming;
+use super::{naming, revocations};
 use crate::{
-    exit::{Code, Failure},
+    exit::{Code, Failure, warn},
     output::{Format, Screen, id, size},
 };
 
@@ -116,6 +117,7 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "failover": settings.failover,
         "zones": settings.zones,
         "survive": survive(&settings),
+        "stale_rights": stale_rights::word(&settings),
         "replicas": settings.replicas,
         "owner": settings.owner,
         "rto_ms": settings.rto_ms,
@@ -202,6 +204,7 @@ fn describe(
     show_placed(std::slice::from_ref(keyspace), placed, screen)?;
     let settings = keyspace.settings.clone().unwrap_or_default();
     screen.line(objectives::describe(&settings))?;
+    screen.line(stale_rights::describe(&settings))?;
     screen.line(held(replica))
 }
 
@@ -296,6 +299,11 @@ pub async fn run(
                         "holdfastctl: the node is too old for --auto-compaction; alter {name} after the upgrade"
                     );
                 }
+                let note = answer
+                    .keyspace
+                    .as_ref()
+                    .and_then(|it| stale_rights::note(&settings, it));
+                note.into_iter().for_each(warn);
                 created.extend(answer.keyspace);
             }
             show(&created, screen)?;
@@ -320,7 +328,17 @@ pub async fn run(
                     "nothing to alter: give a setting, such as --home; see `holdfastctl keyspace alter --help`",
                 ));
             }
-            let altered = client.alter_keyspace(&name, settings, &fields).await?;
+            let altered = client
+                .alter_keyspace(&name, settings.clone(), &fields)
+                .await?;
+            if fields.contains(&"survive") || fields.contains(&"zones") {
+                stale_rights::note(&settings, &altered)
+                    .into_iter()
+                    .for_each(warn);
+            }
+            if settings.stale_rights() == StaleRights::Refuse {
+                revocations::report(client).await;
+            }
             show(&[altered], screen)?;
         }
         KeyspaceCommand::Drop {

@@ -199,6 +199,7 @@ mod slow {
 
 mod needs_old_program {
     use holdfast_client::Right;
+    use holdfast_proto::v1::{KeyspaceSettings, StaleRights};
     use rand::rngs::StdRng;
 
     use super::*;
@@ -261,6 +262,13 @@ mod needs_old_program {
             let client = cluster.client(1).await;
             let granted = client.role_grant_right("any", Right::MONITOR).await;
             assert_error(granted, "feature enable rights");
+        }
+        if missing.iter().any(|name| name == "stale-rights") {
+            let mut settings = KeyspaceSettings::default();
+            settings.set_stale_rights(StaleRights::Serve);
+            let client = cluster.client(1).await;
+            let altered = client.alter_keyspace("default", settings, &["stale_rights"]);
+            assert_error(altered.await, "feature enable stale-rights");
         }
         let newest = missing.pop();
         let status = until_succeeds(cluster, "status").await;

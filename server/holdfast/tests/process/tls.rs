@@ -64,13 +64,18 @@ fn secure_all(cluster: &mut Cluster) -> Files {
 
 pub async fn secure_cluster(rng: &mut StdRng) -> Cluster {
     let mut cluster = Cluster::down(rng, |_| {});
-    let client = secure_all(&mut cluster);
+    start_secured(&mut cluster).await;
+    cluster
+}
+
+/// Starts all nodes with TLS, and waits for the leaders.
+pub async fn start_secured(cluster: &mut Cluster) {
+    let client = secure_all(cluster);
     for node in &mut cluster.nodes {
         node.connect_with(client.clone());
         node.start();
     }
     cluster.until_leaders().await;
-    cluster
 }
 
 /// Waits until the failure detector of every node has a connection to every other one.

@@ -9,6 +9,7 @@ mod limits;
 mod methods;
 mod no_quorum;
 mod rights;
+mod stale_rights;
 mod tokens;
 
 use std::time::Duration;

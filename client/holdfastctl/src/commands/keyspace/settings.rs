@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use holdfast_client::proto::v1::{KeyspaceSettings, SurvivalGoal};
 
-use super::{auto_compaction, objectives};
+use super::{auto_compaction, objectives, stale_rights};
 use crate::{
     args::{bytes, duration},
     exit::Failure,
@@ -36,6 +36,10 @@ pub struct Settings {
     /// Failure that the keyspace must survive [default: zone if three of its zones can vote, otherwise node]
     #[arg(long, value_enum)]
     pub survive: Option<Survive>,
+    /// What a node does while it is cut off and cannot confirm its users [default: serve for a home with --survive node,
+    /// or if --zones names a reader's zone; otherwise refuse]
+    #[arg(long, value_enum)]
+    pub stale_rights: Option<stale_rights::Choice>,
     /// Number of voting replicas [default: as many as --survive needs]
     #[arg(long, value_name = "N")]
     pub replicas: Option<u32>,
@@ -129,6 +133,10 @@ impl Settings {
             }
             .into();
             fields.push("survive");
+        }
+        if let Some(choice) = self.stale_rights {
+            settings.set_stale_rights(choice.into());
+            fields.push("stale_rights");
         }
         if let Some(replicas) = self.replicas {
             settings.replicas = replicas;

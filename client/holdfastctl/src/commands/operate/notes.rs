@@ -17,6 +17,7 @@ use super::{
     autopilot::pause_note, differences, feature::Features, metrics::Metrics, node::member_list,
     switch::Switches,
 };
+use crate::commands::revocations;
 
 /// The longest time by which a hanging node can delay `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,6 +80,7 @@ impl Notes {
         if let Some(list) = &self.list {
             lines.extend(pause_note(list.paused_for_ms));
             lines.extend(member_list::of(list).filter_map(|member| member.note()));
+            lines.extend(revocations::note(list).map(|note| format!("warning: {note}")));
         }
         if let Some(last) = self.available_features.last() {
             lines.push(format!(
@@ -107,6 +109,7 @@ impl Notes {
         json!({
             "paused_for_ms": list.paused_for_ms,
             "is_settled": list.is_settled,
+            "unreached_by_revocation": list.unreached_by_revocation,
             "members": members.collect::<Value>(),
             "available_features": self.available_features,
             "switches": self.switches.json(),
