@@ -163,7 +163,9 @@ async fn observe(
     let options = Options {
         keyspaces,
         regions: scenario.regions.clone(),
-        promise: scenario.regions.promise(&set_up, scenario.has_users()),
+        promise: scenario
+            .regions
+            .promise(&set_up, scenario.has_users(), &scenario.server_arg),
         // The harness does not know the domains of an existing cluster.
         names_by_host: !is_existing,
         way: scenario.way,

@@ -1,9 +1,15 @@
 //! The options that place the keyspaces of a run, and that cut their home off.
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use holdfast_client::proto::v1::{KeyspaceSettings, StaleRights, SurvivalGoal};
 
 use crate::{checker::must_serve::WithoutSystem, cluster::local::SetUp, nemesis::incident::InCut};
+
+/// The flag of a node for the time in which it trusts its users, and the default of that time.
+const STALENESS_FLAG: &str = "--auth-staleness-max-ms=";
+const STALENESS_DEFAULT: Duration = Duration::from_secs(5);
 
 /// What a keyspace must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -74,16 +80,23 @@ impl Regions {
     }
 
     /// Returns what the keyspaces of the load have promised. The cluster is not asked, so a wrong default shows.
-    pub fn promise(&self, set_up: &SetUp, has_users: bool) -> WithoutSystem {
+    pub fn promise(&self, set_up: &SetUp, has_users: bool, node_flags: &[String]) -> WithoutSystem {
         let by_default = set_up.as_etcd || self.survive == Some(Survive::Node);
         let serves = self
             .stale_rights
             .map_or(by_default, |it| it == Rights::Serve);
         // A keyspace that is older than the choice keeps its bound, also after an upgrade.
         if !has_users || serves && set_up.old_bin.is_none() {
-            WithoutSystem::Serves
-        } else {
+            return WithoutSystem::Serves;
+        }
+        let mut bounds = node_flags
+            .iter()
+            .filter_map(|it| it.strip_prefix(STALENESS_FLAG));
+        if bounds.all(|it| holdfast_units::time(it).is_ok_and(|time| time <= STALENESS_DEFAULT)) {
             WithoutSystem::Refuses
+        } else {
+            // The node may still trust its users when the first calls are judged.
+            WithoutSystem::Unknown
         }
     }
 }
@@ -108,11 +121,21 @@ mod tests {
                 old_bin: old_bin.map(Into::into),
                 ..SetUp::default()
             };
-            regions.promise(&set_up, has_users) == WithoutSystem::Serves
+            regions.promise(&set_up, has_users, &[]) == WithoutSystem::Serves
         };
         assert!(serves(None, None, true));
         assert!(!serves(Some(Rights::Refuse), None, true));
         assert!(!serves(None, Some("old"), true));
         assert!(serves(Some(Rights::Refuse), Some("old"), false));
+    }
+
+    #[test]
+    fn no_refusal_is_due_from_a_node_that_trusts_its_users_for_longer() {
+        let promise = |time| {
+            let flags = [format!("{STALENESS_FLAG}{time}")];
+            Regions::default().promise(&SetUp::default(), true, &flags)
+        };
+        assert_eq!(promise("3s"), WithoutSystem::Refuses);
+        assert_eq!(promise("1m"), WithoutSystem::Unknown);
     }
 }
