@@ -113,7 +113,7 @@ impl World {
             return None;
         };
         let is_unknown = process.read(|it, _| it.relation_at(peer)) == Relation::Unknown;
-        let was_confirmed = process.outward().lets(peer);
+        let was_confirmed = process.outward().is_confirmed_by(peer);
         let answer = answer_exchange(
             &other,
             &news(process, version, process.presence(is_unknown)),

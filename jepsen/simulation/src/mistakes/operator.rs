@@ -52,6 +52,9 @@ impl<'a> Operator<'a> {
         for (step, machines) in &plan.steps {
             operator.world.trace(|| format!("{step:?} {machines:?}"));
             operator.take(*step, machines)?;
+            if plan.is_ordinary {
+                operator.world.check_connected_quorums()?;
+            }
         }
         operator.world.trace(|| "the end".to_owned());
         if plan.is_ordinary {

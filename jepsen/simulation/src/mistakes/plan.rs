@@ -126,11 +126,20 @@ impl Plan {
             let step = *pool.choose(rng).expect("there are steps");
             (step, choose_machines(rng, founders, roles.len()))
         });
+        let mut steps: Vec<_> = steps.collect();
+        let is_keyspace_elsewhere = roles.len() == 6 && rng.random_bool(0.7);
+        if is_keyspace_elsewhere && rng.random_bool(0.7) {
+            // Two of the keyspace's voters are cut off, and then something happens to one or both.
+            let region = vec![4, 5];
+            let step = *pool.choose(rng).expect("there are steps");
+            let hit = region[rng.random_range(0..2)..].to_vec();
+            steps.splice(..0, [(Step::CutOff, region), (step, hit)]);
+        }
         Self {
             founders,
             roles: roles.to_vec(),
-            steps: steps.collect(),
-            is_keyspace_elsewhere: roles.len() == 6 && rng.random_bool(0.7),
+            steps,
+            is_keyspace_elsewhere,
             is_ordinary,
         }
     }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_consensus::raft::{AckedStates, NodeId};
+use holdfast_consensus::raft::{AckedStates, GroupId, NodeId};
 use holdfast_identity::DataSummary;
 use holdfast_keyspace::roster::healing::Moves;
 use holdfast_proto::{
@@ -16,7 +16,7 @@ use holdfast_proto::{
 };
 use holdfast_standing::{Action, Event, Evidence, Facts, Groups, Outward, Own, Standing, boots_of};
 
-use super::disk::{SYSTEM, Volume};
+use super::disk::{GROUPS, SYSTEM, Volume, group_id};
 use crate::production::HELLO_GRACE;
 
 pub const CLUSTER_NAME: &str = "production";
@@ -287,8 +287,14 @@ impl Groups for Process {
         self.runs_groups() && self.disk.borrow().replicas[SYSTEM].is_quorum(nodes)
     }
 
-    fn is_quorum_of_any(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    fn with_quorum(&self, nodes: &BTreeSet<NodeId>) -> Vec<GroupId> {
         let disk = self.disk.borrow();
-        self.runs_groups() && disk.replicas.iter().any(|it| it.is_quorum(nodes))
+        let has_quorum =
+            |group: &usize| self.runs_groups() && disk.replicas[*group].is_quorum(nodes);
+        GROUPS
+            .into_iter()
+            .filter(has_quorum)
+            .map(group_id)
+            .collect()
     }
 }

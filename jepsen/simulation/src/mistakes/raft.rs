@@ -26,10 +26,13 @@ fn ids(leader: &Process, followers: &[Rc<Process>]) -> BTreeSet<NodeId> {
 }
 
 impl World {
-    /// Returns the processes that give votes and acknowledgements to this one.
-    pub fn followers(&self, leader: &Process) -> Vec<Rc<Process>> {
+    /// Returns the processes that give votes and acknowledgements to this one in a group.
+    pub fn followers(&self, leader: &Process, group: usize) -> Vec<Rc<Process>> {
         let (roster, own) = (leader.roster(), &leader.own);
-        let members = roster.nodes().filter(|it| leader.outward().lets(it.id));
+        let group = group_id(group);
+        let members = roster
+            .nodes()
+            .filter(|it| leader.outward().lets(group, it.id));
         let follow = |member: &Member| {
             let other = self.at_address_of(leader, member.id)?;
             let is_known =
@@ -37,7 +40,7 @@ impl World {
             let is_copy = other.read(|it, _| it.knows_other_process(own.node_id, own.process_id));
             let is_let_in = other.id() == member.id
                 && accepts(&other, leader)
-                && other.outward().lets(own.node_id);
+                && other.outward().lets(group, own.node_id);
             (is_let_in && is_known && !is_copy).then_some(other)
         };
         members.filter_map(follow).collect()
@@ -59,7 +62,7 @@ impl World {
         let mut leaders = self.processes().filter(|it| it.leads[group].get());
         leaders.find(|leader| {
             let follows = |other: &Rc<Process>| Rc::ptr_eq(other, process);
-            follows(leader) || self.followers(leader).iter().any(follows)
+            follows(leader) || self.followers(leader, group).iter().any(follows)
         })
     }
 
@@ -80,7 +83,7 @@ impl World {
         if !own.voters.contains(&process.id()) {
             return Ok(());
         }
-        let mut voters = self.followers(process);
+        let mut voters = self.followers(process, group);
         voters.retain(|it| !self.has_leader(it, group) && replica(it, group).last() <= own.last());
         if !own.is_quorum(&ids(process, &voters)) {
             return Ok(());
@@ -107,7 +110,7 @@ impl World {
 
     /// Brings all followers up to date. Returns whether the leader has a quorum, also of the `next` voters.
     fn replicate(&self, leader: &Process, group: usize, next: Option<Replica>) -> Outcome<bool> {
-        let (followers, now) = (self.followers(leader), replica(leader, group));
+        let (followers, now) = (self.followers(leader, group), replica(leader, group));
         let reached = ids(leader, &followers);
         let term_of = |it: &Rc<Process>| it.disk.borrow().replicas[group].term;
         let is_deposed = followers.iter().any(|it| term_of(it) > now.term);
@@ -185,7 +188,7 @@ impl World {
         }
         let may_vote = |id: &NodeId| roster.node(*id).is_some_and(|it| !it.is_reader());
         let mut wanted: BTreeSet<NodeId> = voters.iter().copied().filter(may_vote).collect();
-        let reached = ids(leader, &self.followers(leader));
+        let reached = ids(leader, &self.followers(leader, group));
         // A member with a new id has the highest one, so it takes the place of its former id.
         let mut spares = reached.iter().rev().copied().filter(may_vote);
         if group == KEYSPACE && self.moves_keyspace {

@@ -7,16 +7,17 @@
 //! 5. No cluster is founded where a running one claims a founder.
 //! 6. The real cluster counts no node that lacks what it has acknowledged, and follows no such node.
 //! 7. No member is replaced while a group needs it for its quorum.
+//! 8. After ordinary failures, a group has a leader wherever a quorum of its voters runs and is connected.
 
-use std::rc::Rc;
+use std::{collections::BTreeSet, rc::Rc};
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_standing::Standing;
 
 use super::{
-    disk::{Disk, GROUPS, Volume},
+    disk::{Disk, GROUPS, Volume, group_id},
     process::Process,
-    world::{Outcome, Stop, World},
+    world::{Machine, Outcome, Stop, World},
 };
 
 fn harm(rule: u8, what: String) -> Outcome {
@@ -127,6 +128,41 @@ impl World {
                     7,
                     format!("member {old} is replaced, and only {working:?} are up"),
                 );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks each side of the network by itself.
+    pub fn check_connected_quorums(&self) -> Outcome {
+        for is_cut_off in [false, true] {
+            let machines = self
+                .machines
+                .iter()
+                .filter(|it| it.is_cut_off == is_cut_off);
+            let side: Vec<Rc<Process>> = machines.filter_map(Machine::process).collect();
+            // A node that has moved during a cut may not be found until the link is back.
+            let reaches = |from: &Process, to: &Rc<Process>| {
+                let found = self.at_address_of(from, to.id());
+                found.is_some_and(|found| Rc::ptr_eq(&found, to))
+            };
+            let connected = side
+                .iter()
+                .filter(|to| side.iter().all(|from| reaches(from, to)));
+            let connected: BTreeSet<NodeId> = connected.map(|it| it.id()).collect();
+            for group in GROUPS {
+                let is_quorum =
+                    |it: &Rc<Process>| it.disk.borrow().replicas[group].is_quorum(&connected);
+                if side.is_empty() || !side.iter().all(is_quorum) {
+                    continue;
+                }
+                if !side.iter().any(|it| self.has_leader(it, group)) {
+                    let what = format!(
+                        "group {} has no leader among {connected:?}",
+                        group_id(group)
+                    );
+                    return harm(8, what);
+                }
             }
         }
         Ok(())

@@ -4,13 +4,14 @@
 
 use std::{
     collections::BTreeMap,
+    future::ready,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use holdfast_consensus::raft::{
-    NodeId, PeerTransport, TransportError,
+    GroupId, NodeId, PeerTransport, TransportError,
     transport::{BoxFuture, BoxStream, Progress},
 };
 use holdfast_detector::{Names, PeerTrust, Reporter};
@@ -178,7 +179,7 @@ impl GrpcTransport {
     ) -> Result<Option<peer::LeadingResponse>, TransportError> {
         let connection = self.peer(to)?;
         let mut client = connection.client.clone();
-        let shares_lineage = self.standing.borrow().lets(to);
+        let shares_lineage = self.standing.borrow().is_confirmed_by(to);
         let asked_at = Instant::now();
         let asked = client
             .leading(peer::LeadingRequest {})
@@ -230,13 +231,18 @@ impl GrpcTransport {
 
     /// Returns the connections to a peer. Fails unless that peer has confirmed that this node has lost no data.
     pub(super) fn member(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
-        if self.standing.borrow().lets(to) {
+        if self.standing.borrow().is_confirmed_by(to) {
             return self.peer(to);
         }
-        Err(TransportError::Unreachable {
-            to,
-            why: "the peer has not confirmed this node's data yet".into(),
-        })
+        Err(unconfirmed(to))
+    }
+
+    /// Like [`Self::member`], but also fails until this node has proven its standing for the group.
+    fn member_of(&self, group: GroupId, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
+        if self.standing.borrow().lets(group, to) {
+            return self.peer(to);
+        }
+        Err(unconfirmed(to))
     }
 
     pub(super) fn peer(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
@@ -249,6 +255,11 @@ impl GrpcTransport {
                 why: "it is not a member of the cluster".into(),
             })
     }
+}
+
+fn unconfirmed(to: NodeId) -> TransportError {
+    let why = "this node's data is not confirmed yet".into();
+    TransportError::Unreachable { to, why }
 }
 
 /// Converts a gRPC status to a transport error. Only a failed connect or an explicit refusal proves that the message
@@ -312,7 +323,8 @@ impl PeerTransport for GrpcTransport {
         request: peer::VoteRequest,
         timeout: Duration,
     ) -> BoxFuture<Result<peer::VoteResponse, TransportError>> {
-        let client = self.member(to).map(|p| p.client.clone());
+        let peer = self.member_of(request.group_id, to);
+        let client = peer.map(|p| p.client.clone());
         Box::pin(async move { within(to, timeout, { client? }.vote(request)).await })
     }
 
@@ -387,6 +399,10 @@ impl PeerTransport for GrpcTransport {
         requests: BoxStream<peer::AppendRequest>,
     ) -> BoxFuture<Result<BoxStream<Result<peer::AppendResponse, TransportError>>, TransportError>>
     {
+        // A node that led a group before its restart begins to send entries at once.
+        let standing = self.standing.clone();
+        let requests =
+            requests.take_while(move |it| ready(standing.borrow().lets(it.group_id, to)));
         let peer = self.member(to);
         let peer = peer.map(|p| {
             (
@@ -415,7 +431,7 @@ impl PeerTransport for GrpcTransport {
         to: NodeId,
         request: peer::AppendRequest,
     ) -> BoxFuture<Result<peer::AppendResponse, TransportError>> {
-        let sent = self.member(to).map(|p| {
+        let sent = self.member_of(request.group_id, to).map(|p| {
             p.heartbeats.send(peer::Heartbeat {
                 id: 0,
                 request: Some(request),
@@ -462,7 +478,7 @@ impl PeerTransport for GrpcTransport {
                 | Request::Vouch(_)
                 | Request::Synced(_)
                 | Request::BoundCommand(_),
-            ) => self.member(to),
+            ) => self.member_of(request.group_id, to),
             _ => self.peer(to),
         };
         let span = Span::of_call_to(to);

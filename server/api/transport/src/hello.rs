@@ -231,8 +231,8 @@ impl Asking<'_> {
             }
             tracing::warn!(
                 ?missing,
-                "waiting for members to confirm this node's data; it does not participate until then. Start \
-                 them, or check that their peer addresses can be reached"
+                "waiting for members to confirm this node's data; it votes in a keyspace once a quorum of that \
+                 keyspace has done so. Start them, or check that their peer addresses can be reached"
             );
         }
     }

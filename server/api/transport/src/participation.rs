@@ -8,7 +8,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use holdfast_consensus::{group::Group, raft::NodeId};
+use holdfast_consensus::{
+    group::Group,
+    raft::{GroupId, NodeId},
+};
 use holdfast_detector::PeerTrust;
 use holdfast_keyspace::{Keyspaces, Registry};
 use holdfast_standing::{Action, Event, Facts, Groups, Outward, Own, Phase, Standing};
@@ -168,9 +171,10 @@ impl Groups for Participation {
         system.is_some_and(|system| is_quorum(&system, nodes))
     }
 
-    fn is_quorum_of_any(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    fn with_quorum(&self, nodes: &BTreeSet<NodeId>) -> Vec<GroupId> {
         let groups = self.keyspaces.all();
-        groups.iter().any(|group| is_quorum(group, nodes))
+        let found = groups.iter().filter(|group| is_quorum(group, nodes));
+        found.map(|group| group.id()).collect()
     }
 }
 

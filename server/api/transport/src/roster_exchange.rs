@@ -95,7 +95,7 @@ impl Gossip {
             _ => self.examiner.presence(),
         };
         let news = self.news(version, presence);
-        let was_confirmed = self.participation.outward().lets(peer);
+        let was_confirmed = self.participation.outward().is_confirmed_by(peer);
         let patience = self.transport.patience_with(peer, limits::PEER_PROBE_MAX);
         let news = within(peer, patience, client.exchange(news)).await;
         let news = news.inspect_err(|_| self.participation.step(Event::Silent(peer)))?;

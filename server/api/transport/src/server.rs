@@ -163,7 +163,7 @@ impl PeerServer {
 
     /// Returns the Raft group for a vote or append. Fails if this node may not vote for or acknowledge the sender.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
-        if !self.participation.outward().lets(from) {
+        if !self.participation.outward().lets(id, from) {
             return Err(Status::unavailable(UNSURE));
         }
         self.group(id)
@@ -228,7 +228,7 @@ impl Peer for PeerServer {
                 ..Default::default()
             }));
         }
-        if !self.participation.outward().lets(from) {
+        if !self.participation.outward().is_confirmed_by(from) {
             return Err(Status::unavailable(UNSURE));
         }
         Ok(Response::new(self.failover.answer(from, request.get_ref())))
@@ -280,14 +280,16 @@ impl Peer for PeerServer {
         let replies = serve_batches(
             requests,
             move |heartbeat| {
+                let request = heartbeat.request.as_ref();
+                let is_let_in = request.is_some_and(|it| gate.borrow().lets(it.group_id, from));
                 // Record nothing for a group that does not run here, or for a leader whose log may have diverged.
-                if let Some(request) = &heartbeat.request
-                    && gate.borrow().lets(from)
+                if let Some(request) = request
+                    && is_let_in
                     && keyspaces.by_id(request.group_id).is_some()
                 {
                     keep_flushed(&acked_states, from, request.group_id, request);
                 }
-                answer_heartbeat(gate.borrow().lets(from), keyspaces.clone(), heartbeat)
+                answer_heartbeat(is_let_in, keyspaces.clone(), heartbeat)
             },
             |_| 0,
             |responses| peer::HeartbeatBatchResponse { responses },
@@ -378,7 +380,7 @@ impl Peer for PeerServer {
     ) -> Reply<peer::LeadingResponse> {
         let from = self.check_incarnation(&request)?;
         // Report no leaderships to a peer that has not confirmed that this node has lost no data.
-        let takes_part = self.participation.outward().lets(from);
+        let takes_part = self.participation.outward().is_confirmed_by(from);
         let mut answer = if takes_part {
             leader_poll::led_here(&self.keyspaces)
         } else {
@@ -399,7 +401,7 @@ impl Peer for PeerServer {
 
     async fn placed(&self, request: Request<peer::PlacedRequest>) -> Reply<peer::PlacedResponse> {
         let from = self.check_incarnation(&request)?;
-        let answer = if self.participation.outward().lets(from) {
+        let answer = if self.participation.outward().is_confirmed_by(from) {
             self.here.placed()
         } else {
             peer::PlacedResponse::default()
@@ -481,7 +483,7 @@ impl Peer for PeerServer {
                 }
                 let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
                 let span = parent.and_then(|_| traces.start("propose", parent));
-                let is_let_in = gate.borrow().lets(from);
+                let is_let_in = gate.borrow().lets(request.group_id, from);
                 answer_forward(is_let_in, keyspaces.clone(), span, request.decompressed())
             },
             forwarded_bytes,

@@ -3,6 +3,7 @@
 mod dialing;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -18,6 +19,7 @@ use holdfast_proto::peer::{
     self,
     peer_server::{Peer, PeerServer as PeerGrpc},
 };
+use holdfast_standing::{Gate, Quorums};
 use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming};
 
 use super::{
@@ -193,6 +195,19 @@ async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
     )
 }
 
+/// Any nodes are a quorum of these groups, and of no other.
+struct OnlyOf(&'static [u64]);
+
+impl Quorums for OnlyOf {
+    fn is_of_cluster(&self, _: &BTreeSet<u64>) -> bool {
+        false
+    }
+
+    fn groups_of(&self, _: &BTreeSet<u64>) -> Vec<u64> {
+        self.0.to_vec()
+    }
+}
+
 fn transport_to(url: &str, names: Names, confirmed_by: &[u64]) -> GrpcTransport {
     let sender = Sender {
         cluster_id: 1,
@@ -204,9 +219,11 @@ fn transport_to(url: &str, names: Names, confirmed_by: &[u64]) -> GrpcTransport 
         id: TO,
         url: url.to_owned(),
     }];
-    let gate = Some(confirmed_by.iter().copied().collect());
+    let mut gate = Gate::closed(sender.node_id);
+    confirmed_by.iter().for_each(|member| gate.confirm(*member));
+    gate.prove(&OnlyOf(&[0, STUCK, LIVELY]));
     let (_, gate) = tokio::sync::watch::channel(holdfast_standing::Outward {
-        gate,
+        gate: Some(gate),
         ..Default::default()
     });
     let members = holdfast_keyspace::roster::Members::new(Default::default());
@@ -298,6 +315,34 @@ async fn a_peer_that_may_have_another_lineage_is_not_asked_for_a_read_index() {
         matches!(&answer, Err(TransportError::Unreachable { why, .. }) if why.contains("not confirmed")),
         "{answer:?}"
     );
+}
+
+#[tokio::test]
+async fn a_group_without_a_proof_sends_nothing_even_to_a_peer_that_has_confirmed() {
+    let (transport, group_id) = (transport(&[TO]).await, 9);
+    let vote = peer::VoteRequest {
+        group_id,
+        ..Default::default()
+    };
+    let read = peer::Forward {
+        group_id,
+        ..read_index_request()
+    };
+    let errors = [
+        (transport.vote(TO, vote, Duration::from_secs(60)).await).unwrap_err(),
+        transport
+            .heartbeat(TO, request(group_id))
+            .await
+            .unwrap_err(),
+        transport.forward(TO, read).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert!(error.to_string().contains("not confirmed"), "{error}");
+    }
+    let appended = transport.append(TO, stream::iter([request(group_id)]).boxed());
+    if let Ok(mut answers) = appended.await {
+        assert!(!matches!(answers.next().await, Some(Ok(_))));
+    }
 }
 
 #[tokio::test]

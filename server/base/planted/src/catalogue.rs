@@ -92,6 +92,7 @@ bugs! {
     OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",
     OneLogCapsAllNotices = "one-log-caps-all-notices":
         "a read index covers notices only up to the shortest reported log",
+    OneQuorumProvesAll = "one-quorum-proves-all": "a node that one group's quorum has confirmed votes in all groups",
     OnlyFirstOperationChecked = "only-first-operation-checked":
         "only the first operation of a transaction needs a permission",
     QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
@@ -121,6 +122,7 @@ bugs! {
     StaleAfterRejoin = "stale-after-rejoin":
         "reads use the read index of an earlier round when the leader does not answer",
     StaleCachedValue = "stale-cached-value": "a deletion leaves the old value in the cache of latest values",
+    StartNeedsCluster = "start-needs-cluster": "a node votes in no group until a quorum of the cluster has confirmed it",
     StrangerMovesAddress = "stranger-moves-address": "a member's address is taken from any node that uses its id",
     TicketOfAnyIssuer = "ticket-of-any-issuer": "a node takes another node's command for its own",
     TornBatch = "torn-batch": "the applied position is written to the checkpoint before its data",
@@ -133,6 +135,7 @@ bugs! {
         "one node of three does not know the operations of version 2 and skips them",
     UnsettledVotersCount = "unsettled-voters-count":
         "notices and reads from the nearest quorum go on while the voters change",
+    VoteForUnconfirmedPeer = "vote-for-unconfirmed-peer": "a node votes for members that have not confirmed its data",
     VoteNotPersisted = "vote-not-persisted": "votes and terms are not on disk",
     VoteWithLostLog = "vote-with-lost-log":
         "a node votes and serves with any log, even one that lacks what it has acknowledged",

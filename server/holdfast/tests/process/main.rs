@@ -18,6 +18,7 @@ mod client_port;
 mod connections;
 mod costs;
 mod crashes;
+mod cut_off_starts;
 mod damage;
 mod data_directory;
 mod deadlines;

@@ -1,8 +1,8 @@
 //! Finds out when the node can answer clients, and lets their writes finish before it stops a group.
 //!
-//! A starting node takes clients once it has caught up with a quorum. Without a quorum it takes them after a short
-//! wait, because serializable reads, status and snapshots need none. A new member that is meant to vote takes them only
-//! as a voter.
+//! A starting node takes clients once it has caught up with a quorum. Without a quorum of `system` it takes them after
+//! a short wait: a keyspace may have its own quorum, and serializable reads, status and snapshots need none. A new
+//! member that is meant to vote takes them only as a voter.
 
 use std::{
     sync::Arc,
@@ -13,7 +13,7 @@ use holdfast_config::Config;
 use holdfast_consensus::group::Group;
 use holdfast_keyspace::DEFAULT;
 use holdfast_net::tls::{PortTls, load_credentials};
-use holdfast_standing::{Event, Outward};
+use holdfast_standing::{Event, Outward, Standing};
 use holdfast_tls::{FileError, Files};
 
 use super::Inner;
@@ -49,7 +49,7 @@ impl Inner {
         let (since, standing) = (Instant::now(), &self.context.standing);
         let has_waited = || {
             let waited = since.elapsed();
-            (waited >= limits::START_QUORUM_WAIT_MAX && !standing.cluster_serves())
+            (waited >= limits::START_QUORUM_WAIT_MAX && !standing.read(Standing::can_catch_up))
                 || (waited >= limits::START_CATCH_UP_MAX && standing.outward().takes_part())
         };
         let caught_up = async {

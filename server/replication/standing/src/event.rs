@@ -8,7 +8,7 @@ use holdfast_proto::{
     v1::{FormerMember, Roster},
 };
 
-use crate::NodeId;
+use crate::{GroupId, NodeId};
 
 /// What does not change while the process runs.
 #[derive(Clone, Debug, Default)]
@@ -56,8 +56,8 @@ pub trait Groups {
     fn system_lacks_voters(&self) -> bool;
     /// Returns whether `nodes` include a quorum of `system`.
     fn is_quorum_of_system(&self, nodes: &BTreeSet<NodeId>) -> bool;
-    /// Returns whether `nodes` include a quorum of any group.
-    fn is_quorum_of_any(&self, nodes: &BTreeSet<NodeId>) -> bool;
+    /// Returns the groups of which `nodes` include a quorum.
+    fn with_quorum(&self, nodes: &BTreeSet<NodeId>) -> Vec<GroupId>;
 }
 
 /// What this node's files say about the sender of a message.

@@ -1,14 +1,12 @@
 //! What the rest of the node sees of its standing. All of it is derived, and nothing else sets it.
 
-use std::collections::BTreeSet;
-
-use crate::NodeId;
+use crate::{Gate, GroupId, NodeId};
 
 /// The consequences of a node's standing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outward {
-    /// The members that may get this node's votes and acknowledgements. `None` while the node takes no part in Raft.
-    pub gate: Option<BTreeSet<NodeId>>,
+    /// Who may get this node's votes and acknowledgements. `None` while the node takes no part in its cluster.
+    pub gate: Option<Gate>,
     /// What the client port does.
     pub phase: Phase,
     /// Why the node serves nothing, with the steps for an operator. `None` in normal operation.
@@ -22,14 +20,22 @@ pub struct Outward {
 }
 
 impl Outward {
-    /// Returns whether the node takes part in Raft.
+    /// Returns whether the node takes part in its cluster. The gate says in which groups.
     pub fn takes_part(&self) -> bool {
         self.gate.is_some()
     }
 
-    /// Returns whether this node may give votes and acknowledgements to `peer`, and exchange read indexes with it.
-    pub fn lets(&self, peer: NodeId) -> bool {
-        self.gate.as_ref().is_some_and(|it| it.contains(&peer))
+    /// Returns whether this node takes part, and `peer` has confirmed its data. The two then have one lineage, so they
+    /// can forward requests and tell each other about their logs.
+    pub fn is_confirmed_by(&self, peer: NodeId) -> bool {
+        self.gate
+            .as_ref()
+            .is_some_and(|it| it.is_confirmed_by(peer))
+    }
+
+    /// Returns whether this node may exchange votes, entries and read indexes of `group` with `peer`.
+    pub fn lets(&self, group: GroupId, peer: NodeId) -> bool {
+        self.gate.as_ref().is_some_and(|it| it.lets(group, peer))
     }
 
     /// Returns whether the node serves nothing, for now or until it restarts.

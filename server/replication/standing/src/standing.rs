@@ -1,7 +1,7 @@
 //! The states of a node, and the changes between them.
 //!
 //! ```text
-//!   Founding ── has met all ──▶ Confirming ── a quorum confirms ──▶ Voting
+//!   Founding ── has met all ──▶ Confirming ── members confirm ───▶ Voting
 //!     │  ▲      founders          │  ▲        its data              │  ▲
 //!     │  └────────┐     ┌─────────┘  │                              ▼  │
 //!     └─────────▶   Held   ──────────┘      a conflict, which       Disputed
@@ -15,7 +15,7 @@
 //! | --- | --- | --- | --- |
 //! | `Founding` | no | no | yes: a running cluster may know it |
 //! | `Confirming` | no | what needs no quorum, after [`Event::CanAnswer`] | no |
-//! | `Voting` | yes | yes | no |
+//! | `Voting` | in the groups that its [`Gate`] is open for | yes | no |
 //! | `Held` | no | no | while it has no cluster, or a recovery has left it out |
 //! | `Disputed` | yes, so that its cluster can serve again | no | no |
 //! | `NeedsNewId` | no | no | if its data may be set aside |
@@ -23,7 +23,7 @@
 //!
 //! # Invariants
 //!
-//! 1. A node votes only with an open log, and only for members that have confirmed its data since it started.
+//! 1. A node votes only with an open log, and only as far as the members have confirmed its data since it started.
 //! 2. A node that has withdrawn (`NeedsNewId`, `Out`) never votes again in this process.
 //! 3. A node whose cluster serves gives way to no other cluster, not even to a recovered one.
 //! 4. A node sets data aside only for its own cluster while that serves, or for a recovery at a member's address.
@@ -31,6 +31,7 @@
 
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod proof;
 mod quorums;
 mod recognition;
 #[cfg(test)]
@@ -40,9 +41,12 @@ use std::{collections::BTreeSet, time::Duration};
 
 use holdfast_proto::v1::{FormerMember, Roster};
 
-pub use self::{quorums::are_same_founders, recognition::boots_of};
+pub use self::{
+    quorums::{are_same_founders, claims},
+    recognition::boots_of,
+};
 use crate::{
-    Action, Application, Event, Facts, NodeId, Outward, Own, Phase, Users, Verdict,
+    Action, Application, Event, Facts, Gate, NodeId, Outward, Own, Phase, Users, Verdict,
     contacts::Contacts,
     limits,
     reasons::{Conflict, End, Loss},
@@ -68,7 +72,6 @@ enum State {
 struct Introduction {
     /// When the log was open.
     began_at: Option<Duration>,
-    confirmed_by: BTreeSet<NodeId>,
     /// The members with which an attempt has ended, in any way.
     tried: BTreeSet<NodeId>,
     /// The members that have refused this data directory in an earlier run.
@@ -94,6 +97,8 @@ pub struct Standing {
     own: Own,
     state: State,
     introduction: Introduction,
+    /// Counts only in the states in which the node takes part.
+    gate: Gate,
     contacts: Contacts,
     /// Since when other nodes have been able to tell this one of a conflict.
     listens_since: Option<Duration>,
@@ -115,6 +120,7 @@ impl Standing {
     pub fn new(own: Own, roster: &Roster) -> Self {
         let is_founder = roster.cluster_id == 0;
         Self {
+            gate: Gate::closed(own.node_id),
             own,
             state: if is_founder {
                 State::Founding
@@ -171,6 +177,7 @@ impl Standing {
             Event::Opened { refused_by } => {
                 assert_eq!(self.introduction.began_at, None, "the log opens once");
                 // Confirmations from the founding do not count. The members have not seen this boot yet.
+                self.gate = Gate::closed(self.own.node_id);
                 self.introduction = Introduction {
                     began_at: Some(facts.now),
                     refused_by,
@@ -217,7 +224,7 @@ impl Standing {
     fn on_verdict(&mut self, facts: Facts<'_>, member: NodeId, verdict: Verdict) {
         self.introduction.tried.insert(member);
         match verdict {
-            Verdict::Confirms => drop(self.introduction.confirmed_by.insert(member)),
+            Verdict::Confirms => self.gate.confirm(member),
             // An objection counts however late it comes.
             Verdict::Objects(why) => {
                 // Often only one member knows of the loss. After a restart, the others could answer first.
@@ -257,6 +264,7 @@ impl Standing {
             return self.lose(facts, Loss::Removed(self.own.node_id));
         }
         if self.takes_part() {
+            self.prove(facts);
             // A quorum that serves never gives way. Nor does it later, when it loses its quorum for a while.
             if self.cluster_serves(facts) {
                 self.outlive_successor();
@@ -272,53 +280,20 @@ impl Standing {
             self.state = State::Held(conflict);
         } else if facts.roster.cluster_id == 0 {
             self.state = State::Founding;
-        } else if self.is_confirmed(facts) && self.has_heard_enough(facts) {
-            self.begin_to_vote();
         } else {
             self.state = State::Confirming;
+            self.begin_to_vote_if_proven(facts);
         }
     }
 
-    /// Returns whether enough members have confirmed this node's data, and the others have had time to object.
-    fn is_confirmed(&self, facts: Facts<'_>) -> bool {
-        let (me, roster) = (self.own.node_id, facts.roster);
-        let introduction = &self.introduction;
-        let Some(began_at) = introduction.began_at else {
-            return false;
-        };
-        let has_confirmed = |id: &NodeId| introduction.confirmed_by.contains(id);
-
-        // A member that has refused this directory must accept it first.
-        let mut refusers = introduction.refused_by.iter();
-        if refusers.any(|id| roster.node(*id).is_some() && !has_confirmed(id)) {
-            return false;
+    fn begin_to_vote_if_proven(&mut self, facts: Facts<'_>) {
+        if !self.has_awaited_objections(facts) || !self.has_heard_enough(facts) {
+            return;
         }
-        let is_all_tried = self.peers(facts).all(|id| introduction.tried.contains(&id));
-        if !is_all_tried && facts.now < began_at + facts.grace {
-            return false;
+        self.prove(facts);
+        if !self.has_proof() {
+            return;
         }
-        // A reader never votes. A new member id has acknowledged nothing, and learns the voters only after it takes
-        // part. So one member is enough for them.
-        let is_reader = roster.node(me).is_some_and(|member| member.is_reader());
-        let is_new = !roster.founders.contains(&me) && facts.groups.system_lacks_voters();
-        if is_reader || is_new {
-            let is_confirmed_once = self.peers(facts).any(|id| has_confirmed(&id));
-            if is_confirmed_once {
-                return true;
-            }
-        }
-        // With fewer than a quorum, the node could make no progress anyway.
-        self.is_quorum(facts, introduction.confirmed_by.clone())
-    }
-
-    /// Returns whether the node would have heard of a conflict by now, and of a newer roster.
-    fn has_heard_enough(&self, facts: Facts<'_>) -> bool {
-        let has_listened = self.returns_to_serving_cluster(facts) || self.has_listened(facts);
-        let is_up_to_date = self.cluster_serves(facts) || self.contacts.newer_rosters.is_empty();
-        has_listened && is_up_to_date
-    }
-
-    fn begin_to_vote(&mut self) {
         self.state = State::Voting;
         self.outlive_successor();
         let refused_by = std::mem::take(&mut self.introduction.refused_by);
@@ -407,9 +382,8 @@ impl Standing {
             _ if self.can_answer => (Phase::Serving, None),
             _ => (Phase::Starting, None),
         };
-        let confirmed_by = || self.introduction.confirmed_by.clone();
         Outward {
-            gate: self.takes_part().then(confirmed_by),
+            gate: self.takes_part().then(|| self.gate.clone()),
             phase,
             reason,
             waits_for: self.waits_for(facts),

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use holdfast_proto::{
     peer::{HelloResponse, Presence, RosterNews},
     roster::AUTH_FEATURE,
-    v1::{JoinRequest, Member},
+    v1::{JoinRequest, Member, Roster},
 };
 
 use super::{Repeated, Standing, State};
@@ -34,6 +34,25 @@ pub fn are_same_founders(first: &[HelloResponse], second: &[HelloResponse]) -> b
             .collect()
     };
     processes(first) == processes(second)
+}
+
+/// Returns whether a cluster counts the node at `peer_url`, with another data directory, as one of its own.
+pub fn claims(roster: &Roster, peer_url: &str, incarnation: u64) -> bool {
+    let is_other_directory = |member: &&Member| ![0, incarnation].contains(&member.incarnation);
+    let members = roster.nodes().filter(is_other_directory);
+    // A recovered cluster claims its lost members too.
+    let mut claimed = members.chain(roster.lost_members());
+    claimed.any(|member| member.is_at(peer_url))
+}
+
+pub(super) fn is_quorum_of_cluster(facts: Facts<'_>, nodes: &BTreeSet<NodeId>) -> bool {
+    let may_vote = || facts.roster.nodes().filter(|member| !member.is_reader());
+    let counted = may_vote().filter(|member| nodes.contains(&member.id));
+    if 2 * counted.count() > may_vote().count() {
+        return true;
+    }
+    // Spare nodes that are down must not block the voters.
+    facts.groups.is_quorum_of_system(nodes)
 }
 
 fn recovered(successor: &Successor) -> Conflict {
@@ -78,7 +97,7 @@ impl Standing {
     }
 
     /// Returns the recognized members that have their data, answer at their address, and pass a filter.
-    fn members(&self, counts: impl Fn(&Presence) -> bool) -> BTreeSet<NodeId> {
+    pub(super) fn members(&self, counts: impl Fn(&Presence) -> bool) -> BTreeSet<NodeId> {
         let answers = self.contacts.answers.iter().filter(|(dialed, answer)| {
             let is_member = answer.node == **dialed && answer.relation == Relation::Member;
             is_member && answer.presence.may_take_part && counts(&answer.presence)
@@ -87,15 +106,9 @@ impl Standing {
     }
 
     /// Returns whether these peers and this node are a quorum of the cluster.
-    pub(super) fn is_quorum(&self, facts: Facts<'_>, mut nodes: BTreeSet<NodeId>) -> bool {
+    fn is_quorum(&self, facts: Facts<'_>, mut nodes: BTreeSet<NodeId>) -> bool {
         nodes.insert(self.own.node_id);
-        let may_vote = || facts.roster.nodes().filter(|member| !member.is_reader());
-        let counted = may_vote().filter(|member| nodes.contains(&member.id));
-        if 2 * counted.count() > may_vote().count() {
-            return true;
-        }
-        // Spare nodes that are down must not block the voters.
-        facts.groups.is_quorum_of_system(&nodes)
+        is_quorum_of_cluster(facts, &nodes)
     }
 
     /// Returns whether this node is in a working quorum.
@@ -106,7 +119,7 @@ impl Standing {
         let mut working = self.members(|presence| presence.takes_part);
         working.insert(self.own.node_id);
         // Any group counts, because a keyspace keeps working when `system` has lost its quorum.
-        self.is_quorum(facts, working.clone()) || facts.groups.is_quorum_of_any(&working)
+        is_quorum_of_cluster(facts, &working) || !facts.groups.with_quorum(&working).is_empty()
     }
 
     /// Returns whether this node or a recognized member is in a working quorum.
@@ -114,6 +127,12 @@ impl Standing {
         let mut answers = self.contacts.answers.values();
         answers.any(|answer| answer.relation == Relation::Member && answer.presence.serves)
             || self.serves(facts)
+    }
+
+    /// Returns whether a starting node can catch up with `system`. In a region that is cut off, only keyspaces serve.
+    pub fn can_catch_up(&self, facts: Facts<'_>) -> bool {
+        let working = self.members(|presence| presence.takes_part);
+        self.cluster_serves(facts) && self.is_quorum(facts, working)
     }
 
     /// Returns whether a node that this one has found no fault with counts as a member.
@@ -372,13 +391,7 @@ impl Standing {
         let Some(roster) = &news.roster else {
             return;
         };
-        let own = &self.own;
-        let is_other_directory =
-            |member: &Member| ![0, own.incarnation].contains(&member.incarnation);
-        let members = roster.nodes().filter(|member| is_other_directory(member));
-        // A recovered cluster claims its lost members too.
-        let mut claimed = members.chain(roster.lost_members());
-        if !claimed.any(|member| member.is_at(&own.peer_url)) {
+        if !claims(roster, &self.own.peer_url, self.own.incarnation) {
             return;
         }
         // Founders know only each other. If all lose their disks, only a claim keeps them from founding a second cluster.

@@ -7,10 +7,13 @@ use holdfast_proto::{
 };
 
 use super::*;
-use crate::{Evidence, Groups};
+use crate::{Evidence, GroupId, Groups};
+
+mod regions;
 
 const GRACE: Duration = Duration::from_millis(500);
 const CLUSTER: u64 = 0xc1;
+const SYSTEM: GroupId = 1;
 
 fn url(id: NodeId) -> String {
     format!("http://node-{id}")
@@ -77,13 +80,16 @@ fn agreeing() -> Evidence {
 struct Node {
     standing: Standing,
     roster: Roster,
+    groups: Keyspaces,
     now: Duration,
     actions: Vec<Action>,
 }
 
-struct NoGroups;
+/// The voters of the groups on the node, besides `system`.
+#[derive(Default)]
+struct Keyspaces(Vec<(GroupId, BTreeSet<NodeId>)>);
 
-impl Groups for NoGroups {
+impl Groups for Keyspaces {
     fn system_lacks_voters(&self) -> bool {
         false
     }
@@ -92,17 +98,19 @@ impl Groups for NoGroups {
         false
     }
 
-    fn is_quorum_of_any(&self, _: &BTreeSet<NodeId>) -> bool {
-        false
+    fn with_quorum(&self, nodes: &BTreeSet<NodeId>) -> Vec<GroupId> {
+        let is_quorum = |voters: &BTreeSet<NodeId>| 2 * (voters & nodes).len() > voters.len();
+        let groups = self.0.iter().filter(|(_, voters)| is_quorum(voters));
+        groups.map(|(id, _)| *id).collect()
     }
 }
 
-fn facts(now: Duration, roster: &Roster) -> Facts<'_> {
+fn facts<'a>(now: Duration, roster: &'a Roster, groups: &'a Keyspaces) -> Facts<'a> {
     Facts {
         now,
         grace: GRACE,
         roster,
-        groups: &NoGroups,
+        groups,
     }
 }
 
@@ -120,6 +128,7 @@ impl Node {
         Self {
             standing: Standing::new(own, &roster),
             roster,
+            groups: Keyspaces::default(),
             now: Duration::ZERO,
             actions: Vec::new(),
         }
@@ -143,7 +152,9 @@ impl Node {
     }
 
     fn step(&mut self, event: Event<'_>) {
-        let actions = self.standing.step(facts(self.now, &self.roster), event);
+        let actions = self
+            .standing
+            .step(facts(self.now, &self.roster, &self.groups), event);
         self.actions.extend(actions);
     }
 
@@ -176,11 +187,13 @@ impl Node {
     }
 
     fn outward(&self) -> Outward {
-        self.standing.outward(facts(self.now, &self.roster))
+        self.standing
+            .outward(facts(self.now, &self.roster, &self.groups))
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.standing.warnings(facts(self.now, &self.roster))
+        self.standing
+            .warnings(facts(self.now, &self.roster, &self.groups))
     }
 
     fn has_applied(&self) -> bool {
@@ -214,7 +227,7 @@ fn a_node_votes_only_for_members_that_confirm_and_only_after_the_others_could_ob
     node.is_told(2, Verdict::Confirms);
     assert!(!node.outward().takes_part());
     node.waits(GRACE);
-    assert!(node.outward().lets(2) && !node.outward().lets(3));
+    assert!(node.outward().lets(SYSTEM, 2) && !node.outward().lets(SYSTEM, 3));
 }
 
 #[test]
@@ -223,7 +236,7 @@ fn a_late_objection_ends_the_votes_for_good() {
     node.is_told(3, objection());
     assert!(node.actions.contains(&Action::RecordRefusal(3)));
     node.is_told(3, Verdict::Confirms);
-    assert!(node.outward().has_withdrawn() && !node.outward().lets(2));
+    assert!(node.outward().has_withdrawn() && !node.outward().lets(SYSTEM, 2));
 }
 
 #[test]
@@ -240,7 +253,7 @@ fn a_member_that_has_refused_before_must_confirm() {
 
 #[test]
 fn one_confirmation_is_enough_only_for_a_reader() {
-    for (role, takes_part) in [(MemberRole::Full, false), (MemberRole::Reader, true)] {
+    for (role, is_enough) in [(MemberRole::Full, false), (MemberRole::Reader, true)] {
         let mut node = Node::opened(&[]);
         let mut more = roster(CLUSTER).members[1..].to_vec();
         more.iter_mut().for_each(|member| member.id += 2);
@@ -249,7 +262,7 @@ fn one_confirmation_is_enough_only_for_a_reader() {
         node.hears(2, &news(2, true));
         node.is_told(2, Verdict::Confirms);
         node.waits(GRACE);
-        assert_eq!(node.outward().takes_part(), takes_part, "{role:?}");
+        assert_eq!(node.outward().lets(SYSTEM, 2), is_enough, "{role:?}");
     }
 }
 

@@ -1,0 +1,98 @@
+//! Decides with which peers, and in which groups, a node takes part in Raft.
+//!
+//! A starting node cannot tell whether its disk was rolled back. Only the members that it has made promises to can. So
+//! it proves its standing for each group, and a region that is cut off restarts the groups whose quorum it has.
+//!
+//! ```text
+//!   system   1  2  3 ┊ 4  5      Node 5 confirms node 4. The two are a quorum of `orders`, so node 4 votes there.
+//!   orders         3 ┊ 4  5      In `system`, it waits until one of the nodes 1 to 3 confirms it too.
+//! ```
+//!
+//! The exhaustive model compiles this file, so it imports nothing but ids.
+
+use std::collections::BTreeSet;
+
+use crate::{GroupId, NodeId};
+
+/// Knows which nodes form a quorum.
+pub trait Quorums {
+    /// Returns whether `nodes` include a quorum of the whole cluster.
+    fn is_of_cluster(&self, nodes: &BTreeSet<NodeId>) -> bool;
+    /// Returns the groups on this node of whose voters `nodes` include a quorum.
+    fn groups_of(&self, nodes: &BTreeSet<NodeId>) -> Vec<GroupId>;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Proven {
+    Groups(BTreeSet<GroupId>),
+    All,
+}
+
+/// What the members have confirmed since this process started.
+///
+/// - The node takes part in a group only after a quorum of that group, or of the cluster, has confirmed its data.
+/// - Even then, it exchanges votes and entries only with the members that have confirmed it.
+/// - A gate only opens further. A node that must stop voting drops its gate.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Gate {
+    me: NodeId,
+    confirmed_by: BTreeSet<NodeId>,
+    proven: Proven,
+}
+
+impl Gate {
+    /// Returns the gate of a node that no member has confirmed.
+    pub fn closed(me: NodeId) -> Self {
+        Self {
+            me,
+            confirmed_by: BTreeSet::new(),
+            proven: Proven::Groups(BTreeSet::new()),
+        }
+    }
+
+    /// Records that this node's data matches all that `member` knows of it.
+    pub fn confirm(&mut self, member: NodeId) {
+        self.confirmed_by.insert(member);
+    }
+
+    /// Opens the gate for each group that the confirmations are enough for.
+    pub fn prove(&mut self, quorums: &dyn Quorums) {
+        let Proven::Groups(proven) = &mut self.proven else {
+            return;
+        };
+        let mut nodes = self.confirmed_by.clone();
+        nodes.insert(self.me);
+        // A replica that is new, or was away for long, does not know the present voters of its group. It can learn
+        // them only by taking part, so the cluster's quorum speaks for all groups.
+        if quorums.is_of_cluster(&nodes) {
+            self.proven = Proven::All;
+            return;
+        }
+        holdfast_planted::planted!(StartNeedsCluster => return);
+        proven.extend(quorums.groups_of(&nodes));
+        holdfast_planted::planted!(OneQuorumProvesAll => if !proven.is_empty() { self.proven = Proven::All });
+    }
+
+    /// Returns whether the node has proven its standing for any group.
+    pub fn is_open(&self) -> bool {
+        match &self.proven {
+            Proven::Groups(proven) => !proven.is_empty(),
+            Proven::All => true,
+        }
+    }
+
+    /// Returns whether `member` has confirmed this node's data.
+    pub fn is_confirmed_by(&self, member: NodeId) -> bool {
+        self.confirmed_by.contains(&member)
+    }
+
+    /// Returns whether this node may exchange votes, entries and read indexes of `group` with `peer`.
+    pub fn lets(&self, group: GroupId, peer: NodeId) -> bool {
+        let is_proven = match &self.proven {
+            Proven::Groups(proven) => proven.contains(&group),
+            Proven::All => true,
+        };
+        holdfast_planted::planted!(VoteForUnconfirmedPeer => return is_proven);
+        is_proven && self.is_confirmed_by(peer)
+    }
+}
