@@ -7,28 +7,18 @@ use std::error::Error as _;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_config::NodeConfig;
-use holdfast_net::{
-    ServeError, Serving, bind_peers,
-    listener::{self, VerifiedBy},
-    run,
-    tls::PortTls,
+use holdfast_net::{ServeError, Serving, tls::PortTls};
+use holdfast_proto::peer::{
+    MeetRequest, MeetResponse,
+    etcd_import_client::EtcdImportClient,
+    etcd_import_server::{EtcdImport, EtcdImportServer},
 };
-use holdfast_proto::{
-    gathering::Gathering,
-    peer::{
-        MeetRequest, MeetResponse,
-        etcd_import_client::EtcdImportClient,
-        etcd_import_server::{EtcdImport, EtcdImportServer},
-    },
-};
-use tokio_stream::StreamExt;
 use tonic::{Code, Request, Response, Status, service::Routes};
 
 use crate::{
     PeerPort,
     applying::connect,
-    limits,
-    port::peer_builder,
+    port::serve_without_cluster,
     trust::{shown, to_any_node},
 };
 
@@ -74,22 +64,8 @@ pub fn serve(
     tls: PortTls,
     record: Vec<u8>,
 ) -> BoxFuture<'static, Result<Serving, ServeError>> {
-    Box::pin(async move {
-        let sockets = bind_peers(&node).await?;
-        let router = peer_builder().add_routes(Routes::new(service(record, &tls)));
-        let incoming = listener::accept(
-            sockets,
-            "peers",
-            limits::MEETING_CONNECTIONS_MAX,
-            VerifiedBy::Nothing,
-            tls,
-            None,
-        )
-        .map(|connection| connection.map(Gathering::new));
-        Ok(run("peers", |stopped| {
-            Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
-        }))
-    })
+    let routes = Routes::new(service(record, &tls));
+    serve_without_cluster(node, tls, routes)
 }
 
 /// Returns the record of the node at a peer URL, or why there is none.

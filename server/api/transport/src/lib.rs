@@ -21,6 +21,7 @@ mod backoff;
 mod batches;
 mod bulk;
 mod carried;
+pub mod claims;
 pub mod client;
 mod compression;
 mod connections;

@@ -115,5 +115,5 @@ pub const SUSPECT_CLIENTS_MAX: usize = 8;
 pub const SUSPECT_CLIENT_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// How long a new node has to become a member, before its certificate is reported as a client's that could join.
 pub const SUSPECT_CLIENT_REPORTED_AFTER: Duration = Duration::from_secs(10);
-/// Connections to the peer port of a node that waits for etcd's other members. At the bound: the oldest is closed.
+/// Connections to the peer port of a node that has no cluster yet. At the bound: the oldest is closed.
 pub const MEETING_CONNECTIONS_MAX: usize = 64;

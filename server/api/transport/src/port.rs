@@ -96,6 +96,29 @@ impl PeerPort {
     }
 }
 
+/// Serves `routes` at the peer address of a node that has no cluster yet, and so knows no members.
+pub(super) fn serve_without_cluster(
+    node: NodeConfig,
+    tls: PortTls,
+    routes: Routes,
+) -> BoxFuture<'static, Result<Serving, ServeError>> {
+    Box::pin(async move {
+        let incoming = listener::accept(
+            bind_peers(&node).await?,
+            "peers",
+            limits::MEETING_CONNECTIONS_MAX,
+            VerifiedBy::Nothing,
+            tls,
+            None,
+        )
+        .map(|connection| connection.map(Gathering::new));
+        let router = peer_builder().add_routes(routes);
+        Ok(run("peers", |stopped| {
+            Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
+        }))
+    })
+}
+
 /// Returns a gRPC server builder with the keep-alive and flow control settings for peers.
 pub(super) fn peer_builder() -> Server {
     Server::builder()

@@ -102,6 +102,29 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_wiped_node_returns_although_the_nodes_in_its_settings_are_gone() {
+        run(async |rng| {
+            let mut cluster = single_node(rng, |_| {});
+            cluster.start_and_wait(1).await;
+            let history = cluster.write(4, 20).await;
+            for zone in ["zone-b", "zone-c"] {
+                let number = cluster.add_node(rng, zone);
+                cluster.start_and_wait(number).await;
+            }
+            cluster.until_voters(1, &[1, 2, 3]).await;
+
+            cluster.node_mut(3).kill9();
+            cluster.node(3).wipe();
+            let gone = format!("http://127.0.0.1:{}", free_port());
+            (cluster.node_mut(3)).configure(|config| config.cluster.join = vec![gone.clone()]);
+            cluster.node_mut(3).start();
+            cluster.until_voters(1, &[1, 2, 4]).await;
+            cluster.verify_on(&[3], &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn a_member_is_replaced_as_the_manual_of_etcd_says() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;

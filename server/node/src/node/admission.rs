@@ -5,6 +5,8 @@
 //!
 //! A node that gets a new id sets its old data aside. So the request names the cluster that owns the data, and only
 //! that cluster may admit the node.
+//!
+//! The nodes in the settings may be gone. A node that has to wait therefore also asks the cluster that claims it.
 
 use std::time::Instant;
 
@@ -15,9 +17,12 @@ use holdfast_identity::{Boot, Contents, DataDir, Identity, IdentityError, replac
 use holdfast_keyspace::roster::{changes::RuleError, configured_role};
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
-use holdfast_transport::applying::{Contact, NoAdmission};
+use holdfast_transport::{
+    applying::{Contact, NoAdmission},
+    claims::Claims,
+};
 
-use super::{StartError, founding::founding_id};
+use super::{StartError, follow_roster::connected_peers, founding::founding_id};
 use crate::limits;
 
 const UNKNOWN_DATA: &str = "the data directory holds data, and no intact file says of which cluster. Put the right data \
@@ -107,7 +112,7 @@ pub(super) struct Applicant<'a> {
     config: &'a Config,
     tls: &'a NodeTls,
     incarnation: u64,
-    pub(super) contacts: Vec<Contact>,
+    contacts: Vec<Contact>,
 }
 
 impl<'a> Applicant<'a> {
@@ -124,6 +129,17 @@ impl<'a> Applicant<'a> {
         }
     }
 
+    /// Adds the other members of a roster to the contacts.
+    pub(super) fn add_members(&mut self, roster: &Roster) {
+        for peer in connected_peers(self.config, roster) {
+            let is_own = peer.url == self.config.node.advertise_peer_url;
+            let contact = Contact::Peer(peer.url);
+            if !is_own && !self.contacts.contains(&contact) {
+                self.contacts.push(contact);
+            }
+        }
+    }
+
     /// Asks for a member id until the cluster assigns one. Fails with the reason after a refusal, or at the deadline.
     async fn until_admitted(
         &self,
@@ -131,14 +147,43 @@ impl<'a> Applicant<'a> {
         deadline: Option<Instant>,
         probes: &MetricsPort,
     ) -> Result<Identity, String> {
+        let (node, tls) = (self.config.node.clone(), self.tls.peers.clone());
+        let claims = Claims::listen(node, tls, self.incarnation).await;
+        let claims = claims.map_err(|error| error.to_string())?;
+        let admitted = self.keep_asking(former, deadline, probes, &claims).await;
+        claims.stop(limits::PEER_DRAIN_MAX).await;
+        admitted
+    }
+
+    async fn keep_asking(
+        &self,
+        former: Option<FormerMember>,
+        deadline: Option<Instant>,
+        probes: &MetricsPort,
+        claims: &Claims,
+    ) -> Result<Identity, String> {
         let mut logged = String::new();
         loop {
-            let why = match self.ask(former.clone()).await {
+            let mut why = match self.ask(former.clone()).await {
                 Answer::Admitted(identity) => return Ok(*identity),
                 Answer::NotNeeded(_) => "the cluster gave no member id".to_owned(),
                 Answer::NotYet(why) => why,
                 Answer::Refused(why) => return Err(why),
             };
+            // The claimant may be another cluster than that of the settings. So it is asked second, never at the same
+            // time, and its refusal does not end the wait.
+            if let Some(roster) = claims.claimant() {
+                let mut applicant = self.clone();
+                applicant.contacts.clear();
+                applicant.add_members(&roster);
+                match applicant.ask(former.clone()).await {
+                    Answer::Admitted(identity) => return Ok(*identity),
+                    Answer::NotYet(other) | Answer::Refused(other) => {
+                        why = format!("{why}; the cluster that knows this node: {other}");
+                    }
+                    Answer::NotNeeded(_) => {}
+                }
+            }
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Err(why);
             }

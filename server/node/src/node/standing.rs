@@ -7,7 +7,7 @@ use holdfast_identity::{Contents, DataDir, Identity};
 use holdfast_keyspace::roster::features;
 use holdfast_proto::v1::{FormerMember, Roster};
 use holdfast_standing::{Action, Application, Event, Own, Search, Standing};
-use holdfast_transport::{Sender, applying::Contact};
+use holdfast_transport::Sender;
 use tokio::sync::mpsc;
 
 use super::{
@@ -97,12 +97,7 @@ impl Inner {
 
     /// Asks for a new member id once. With the new id, the node must restart.
     async fn apply(&self, mut applicant: Applicant<'_>, former: FormerMember, roster: &Roster) {
-        for peer in connected_peers(&self.context.config, roster) {
-            let contact = Contact::Peer(peer.url);
-            if !applicant.contacts.contains(&contact) {
-                applicant.contacts.push(contact);
-            }
-        }
+        applicant.add_members(roster);
         let application = match applicant.ask(Some(former)).await {
             Answer::Admitted(next) => return self.restart_as(*next).await,
             Answer::NotNeeded(_) => Application::NotNeeded,
