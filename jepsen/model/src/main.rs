@@ -3,6 +3,7 @@
 //! ```text
 //!   scenarios.rs ─▶ search.rs ─┬─ cluster.rs: a model of Raft, with the real commits of followers
 //!                              └─ one client: leader_read.rs, quorum_read.rs or write.rs, with the real rules
+//!                └▶ standing.rs: restarts and a rolled-back disk, with the real gate
 //! ```
 //!
 //! The rules are compiled from the server's own source files. `HOLDFAST_PLANTED_BUG` names a bug to plant.
@@ -14,6 +15,7 @@ mod quorum_read;
 mod scenarios;
 mod search;
 mod stand_ins;
+mod standing;
 mod write;
 
 #[path = "../../../server/replication/consensus/src/raft/announced.rs"]
@@ -25,6 +27,8 @@ mod awaited;
 mod claim;
 #[path = "../../../server/replication/consensus/src/group/copies.rs"]
 mod copies;
+#[path = "../../../server/replication/standing/src/gate.rs"]
+mod gate;
 #[path = "../../../server/replication/consensus/src/group/quorum_read/log_ends.rs"]
 mod log_ends;
 #[path = "../../../server/replication/consensus/src/raft/follower_commit/planted_proof.rs"]
@@ -45,7 +49,7 @@ use std::{env, process::ExitCode};
 
 use self::{
     proof::proven,
-    stand_ins::{command, limits, peer, type_config},
+    stand_ins::{GroupId, command, limits, peer, type_config},
     voters::{NodeId, Voters},
 };
 
@@ -75,8 +79,9 @@ fn run() -> Result<(), String> {
     }
     for scenario in chosen {
         let name = scenario.name;
-        let summary =
-            (scenario.search)(scenario.bounds).map_err(|error| format!("{name}: {error}"))?;
+        let summary = scenario
+            .search()
+            .map_err(|error| format!("{name}: {error}"))?;
         println!("{name}: {summary}");
     }
     Ok(())

@@ -1,10 +1,11 @@
-//! The clients and bounds that are searched. All start with three voters.
+//! The clients and bounds that are searched.
 
 use crate::{
     cluster::{Bounds, Membership},
     leader_read::LeaderRead,
     quorum_read::QuorumRead,
-    search::{Client, NoClient, search},
+    search::{Client, NoClient, check, search},
+    standing::Regions,
     write::Write,
 };
 
@@ -18,8 +19,27 @@ const SINGLE_STEPS: &[Membership] = &[&[&[0, 1, 2]], &[&[0, 1, 2, 3]], &[&[0, 1,
 
 pub struct Scenario {
     pub name: &'static str,
-    pub bounds: Bounds,
-    pub search: fn(Bounds) -> Result<String, String>,
+    subject: Subject,
+}
+
+enum Subject {
+    /// One group that starts with three voters, and the search of one client in it.
+    Raft(Bounds, fn(Bounds) -> Result<String, String>),
+    Standing(Regions),
+}
+
+impl Scenario {
+    pub fn search(&self) -> Result<String, String> {
+        match self.subject {
+            Subject::Raft(bounds, search) => search(bounds),
+            Subject::Standing(regions) => check(regions),
+        }
+    }
+}
+
+const fn standing(name: &'static str, starts: u8) -> Scenario {
+    let subject = Subject::Standing(Regions { starts });
+    Scenario { name, subject }
 }
 
 const fn scenario<C: Client>(
@@ -29,19 +49,17 @@ const fn scenario<C: Client>(
     writes: u8,
     crashes: u8,
 ) -> Scenario {
-    Scenario {
-        name,
-        bounds: Bounds {
-            memberships,
-            elections,
-            writes,
-            crashes,
-        },
-        search: search::<C>,
-    }
+    let bounds = Bounds {
+        memberships,
+        elections,
+        writes,
+        crashes,
+    };
+    let subject = Subject::Raft(bounds, search::<C>);
+    Scenario { name, subject }
 }
 
-/// The numbers are those of elections, writes of other clients, and crashes.
+/// The numbers are those of elections, writes of other clients, and crashes. For the standing, it is that of starts.
 pub const ALL: &[Scenario] = &[
     scenario::<NoClient>("short/commit-crash", THREE, 2, 1, 1),
     scenario::<NoClient>("short/commit-elections", THREE, 3, 1, 0),
@@ -54,6 +72,7 @@ pub const ALL: &[Scenario] = &[
     scenario::<QuorumRead>("short/quorum-read-joint", JOINT, 0, 1, 0),
     scenario::<QuorumRead>("short/quorum-read-addition", ADDITION, 0, 1, 1),
     scenario::<Write>("short/write-crash", THREE, 1, 1, 1),
+    standing("short/standing", 2),
     scenario::<NoClient>("long/commit-crash", THREE, 3, 1, 1),
     scenario::<NoClient>("long/commit-joint", JOINT, 1, 1, 1),
     scenario::<NoClient>("long/commit-single", SINGLE_STEPS, 1, 1, 1),
@@ -65,4 +84,5 @@ pub const ALL: &[Scenario] = &[
     scenario::<QuorumRead>("long/quorum-read-single", SINGLE_STEPS, 0, 1, 0),
     scenario::<Write>("long/write-crash", THREE, 2, 0, 1),
     scenario::<Write>("long/write-addition", ADDITION, 1, 0, 0),
+    standing("long/standing", 3),
 ];

@@ -131,13 +131,21 @@ impl Client for NoClient {
     }
 }
 
-/// Returns a summary of the search. The error has the steps to a violation, or names a case that never occurred.
 pub fn search<C: Client>(bounds: Bounds) -> Result<String, String> {
-    let began = Instant::now();
-    let search = Search::<C> {
+    check(Search::<C> {
         setup: Setup::new(bounds, C::SEES_LEADER_LAG),
         client: PhantomData,
-    };
+    })
+}
+
+/// Returns a summary of the search. The error has the steps to a violation, or names a case that never occurred.
+pub fn check<M>(search: M) -> Result<String, String>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq + Send + Sync,
+{
+    let began = Instant::now();
     let (rules, cases): (Vec<_>, Vec<_>) = search
         .properties()
         .into_iter()

@@ -1,5 +1,7 @@
 //! The plain data that the server's files import. With these copies, the model needs no build of openraft or protobuf.
 
+pub type GroupId = u64;
+
 pub mod type_config {
     use std::fmt;
 
