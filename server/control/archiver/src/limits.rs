@@ -44,6 +44,8 @@ pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for all members to publish their backup settings. At the bound: the published settings are used. It
 /// covers three slow syncs.
 pub const BACKUP_SETTINGS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Longest wait of a starting node for a quorum of `system`. At the bound: the backup settings in its replica are used.
+pub const BACKUP_QUORUM_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Latest archived revisions that a new leader compares with its replica, unless they are compacted.
 pub const BACKUP_COMPARED_REVISIONS_MIN: i64 = 1_000;
 /// Interval at which a leader checks the listing of a backup history. A node lists at most one per [`BACKUP_TICK`].

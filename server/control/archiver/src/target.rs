@@ -1,6 +1,9 @@
 //! This node's access to the cluster's backup location. It follows the decision that [`settings`] computes.
 //!
 //! The replicated settings hold no credentials. Each node takes them from its own environment.
+//!
+//! A node that starts asks a quorum of `system` for the settings. If none answers, it uses the last decision in its own
+//! replica, as a node does that has kept running. So the backups of a cut-off region go on after a restart.
 
 use std::{
     convert::Infallible,
@@ -34,7 +37,7 @@ struct Settings {
     allows_plain_text: bool,
     /// Whether this node has the backup location in its own configuration.
     is_own: bool,
-    /// Whether a quorum has confirmed that these are the cluster's settings.
+    /// Whether a quorum has decided these settings for the cluster.
     is_decided: bool,
 }
 
@@ -202,12 +205,24 @@ impl Targets {
 
     async fn follow(&self, node: u64) -> Infallible {
         let own = settings::of_node(node, &self.config);
-        let mut confirmed_at = None;
+        let (started, mut confirmed_at) = (Instant::now(), None);
         loop {
             if let Err(error) = self.agree(&own, &mut confirmed_at).await {
                 tracing::debug!(%error, "the backup settings of the cluster were not read");
+                if started.elapsed() >= limits::BACKUP_QUORUM_WAIT_MAX {
+                    self.adopt_last_decision(&own);
+                }
             }
             sleep(limits::BACKUP_TICK).await;
+        }
+    }
+
+    /// Uses the settings in the local replica, if a quorum had decided them. A change of `own` must wait for a quorum.
+    fn adopt_last_decision(&self, own: &NodeBackupSettings) {
+        if let Ok((record, _)) = self.registry.backup_settings()
+            && record.is_decided
+        {
+            self.adopt(&record, own, true);
         }
     }
 
@@ -230,7 +245,8 @@ impl Targets {
         if next == BackupSettingsRecord::default() {
             return Ok(());
         }
-        if confirmed_at.is_none() {
+        let is_writing = self.current().is_some_and(|it| it.settings.is_decided);
+        if confirmed_at.is_none() && !is_writing {
             // An unconfirmed target writes no backups, but it makes the node report the backup lag.
             self.adopt(&next, own, false);
         }

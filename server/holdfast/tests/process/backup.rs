@@ -17,5 +17,5 @@ mod sequences;
 mod speed;
 mod store;
 mod tokens;
-mod tool;
+pub mod tool;
 mod users;

@@ -100,7 +100,13 @@ impl Registry {
     }
 
     /// Returns the cluster's random backup id, created on first use. It separates clusters that share an archive.
+    ///
+    /// The id never changes, so only its creation needs a quorum.
     pub async fn backup_id(&self, deadline: Instant) -> Result<u64, ChangeError> {
+        let parse = |value: &[u8]| u64::from_str_radix(std::str::from_utf8(value).ok()?, 16).ok();
+        if let Some(id) = parse(&self.backup_record(records::backup::BACKUP_ID)?.0) {
+            return Ok(id);
+        }
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let drawn = rand::random();
         let command = Command {
@@ -114,8 +120,7 @@ impl Registry {
                 let Some(Response::ResponseRange(range)) = &op.response else {
                     return None;
                 };
-                let text = std::str::from_utf8(&range.kvs.first()?.value).ok()?;
-                u64::from_str_radix(text, 16).ok()
+                parse(&range.kvs.first()?.value)
             }),
             _ => None,
         };

@@ -13,6 +13,8 @@ use holdfast_proto::{
     },
 };
 
+use crate::model::system::Cut;
+
 #[derive(Clone, Default)]
 pub struct Cluster {
     pub id: String,
@@ -24,6 +26,16 @@ pub struct Cluster {
     pub restores: RestoreLog,
     pub clock_offset_ms: i64,
     pub written: Written,
+    pub cut_off: Option<CutOff>,
+}
+
+/// A cut, and what each side has last heard of the other.
+#[derive(Clone)]
+pub struct CutOff {
+    pub cut: Cut,
+    pub users_written_at: i64,
+    /// The keyspace's revision in the catalog.
+    pub reported: i64,
 }
 
 /// The last catalog that a cluster has written.
@@ -64,6 +76,16 @@ impl Cluster {
 
     pub fn group(&mut self, name: &str) -> &mut Group {
         self.groups.get_mut(name).unwrap()
+    }
+
+    pub fn begin_cut(&mut self, cut: Cut) {
+        let catalog = self.written.catalog.as_ref();
+        let catalog = catalog.expect("the backups have caught up");
+        self.cut_off = Some(CutOff {
+            users_written_at: self.users_written_at(),
+            reported: catalog.keyspaces[&cut.keyspace].revision,
+            cut,
+        });
     }
 
     pub fn users_written_at(&self) -> i64 {

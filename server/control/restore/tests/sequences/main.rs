@@ -13,7 +13,10 @@ use std::{collections::BTreeMap, ops::Range};
 
 use self::{
     calls::Call,
-    model::{play, tally::Tally},
+    model::{
+        play,
+        tally::{Kind, Tally},
+    },
     simulated::{Simulated, Without},
 };
 
@@ -42,6 +45,7 @@ async fn assert_all_hold(seeds: Range<u64>) {
         faults[0]
     );
     sum.assert_has_each_kind();
+    sum.assert_has(Kind::RestoredFromCut);
     let wanted = seeds.count() / 50;
     for call in [
         Call::Record,
@@ -79,6 +83,7 @@ async fn the_model_notices_each_safeguard_that_is_taken_out() {
         (Without::WayBack, "replaced data was not kept"),
         (Without::Manifest, "a keyspace was left out"),
         (Without::Record, "the status shows no unfinished restore"),
+        (Without::BackupInCut, "another moment was restored"),
         (Without::Successors, "passed over the writes of a successor"),
     ];
     'faults: for (without, fault) in faults {

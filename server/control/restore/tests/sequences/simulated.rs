@@ -21,8 +21,8 @@ use crate::{
     cluster::Cluster,
     keys::Keys,
     model::system::{
-        Change, Command, LACKS_CATALOG, Outcome, Run, State, Step, Stopped, Store, System, Told,
-        ZONES, roles_of_users,
+        Change, Command, Cut, LACKS_CATALOG, Outcome, Run, State, Step, Stopped, Store, System,
+        Told, ZONES, roles_of_users,
     },
     writer::{Writer, snapshot},
 };
@@ -46,6 +46,8 @@ pub enum Without {
     Record,
     /// `--restore-from` takes a cluster that has a successor.
     Successors,
+    /// A keyspace is not archived while it is cut off from `system`.
+    BackupInCut,
 }
 
 pub struct Simulated {
@@ -299,6 +301,19 @@ impl System for Simulated {
         }
     }
 
+    fn set_cut(&mut self, cluster: usize, cut: Option<Cut>) {
+        let mut cluster = self.clusters[cluster].lock();
+        match cut {
+            Some(cut) => cluster.begin_cut(cut),
+            None => cluster.cut_off = None,
+        }
+    }
+
+    /// The search for another missing safeguard has no use for cuts.
+    fn has_cuts(&self) -> bool {
+        self.without.is_none_or(|it| it == Without::BackupInCut)
+    }
+
     async fn set_store(&mut self, store: Store) {
         self.store = store;
     }
@@ -339,6 +354,7 @@ impl System for Simulated {
             recipients: &self.keys.public,
             now_ms: self.now_ms.saturating_add_signed(cluster.clock_offset_ms),
             is_thorough: self.rng.random(),
+            works_in_cut: self.without != Some(Without::BackupInCut),
         };
         writer.write(&mut cluster).await;
         let catalog = cluster.written.number;

@@ -24,17 +24,26 @@ pub struct Writer<'a> {
     /// Whether it also does what nodes do only from time to time: it notes that idle histories are complete, and raises
     /// the revisions in the catalog.
     pub is_thorough: bool,
+    /// Whether a leader archives its keyspace while it is cut off from `system`.
+    pub works_in_cut: bool,
 }
 
 impl Writer<'_> {
     /// Writes all that the archive lacks.
     pub async fn write(&self, cluster: &mut Cluster) {
-        let users_written_at = cluster.users_written_at();
+        let (latest_users, cut_off) = (cluster.users_written_at(), cluster.cut_off.clone());
         for (name, group) in &mut cluster.groups {
-            if let Some(id) = group.history(&cluster.id) {
+            let cut_off = cut_off.as_ref().filter(|it| it.cut.keyspace == *name);
+            let users_written_at = cut_off.map_or(latest_users, |it| it.users_written_at);
+            if let Some(id) = group.history(&cluster.id)
+                && (cut_off.is_none() || self.works_in_cut)
+            {
                 let history = self.archive.history(name, &id);
                 self.write_history(group, &history, users_written_at).await;
             }
+        }
+        if cut_off.is_some_and(|it| !it.cut.has_system) {
+            return;
         }
         let (catalog, written) = (catalog_of(cluster), &mut cluster.written);
         if !written
@@ -104,6 +113,9 @@ fn catalog_of(cluster: &Cluster) -> Catalog {
         let group = &cluster.groups[name];
         entry.history = format!("{}-{}", cluster.id, entry.group_id);
         entry.revision = group.archived.unwrap_or(group.record.restored_revision);
+        if let Some(cut_off) = (cluster.cut_off.as_ref()).filter(|it| it.cut.keyspace == *name) {
+            entry.revision = cut_off.reported;
+        }
     }
     let origins = records().filter_map(|it| predecessor_in(&it.restored_from));
     let named = origins.chain([&*cluster.restores.predecessor, &*cluster.recovered_from]);

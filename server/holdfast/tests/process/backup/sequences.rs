@@ -27,8 +27,8 @@ use tonic_health::pb::health_check_response::ServingStatus;
 
 use self::{
     model::system::{
-        Change, Command, LACKS_CATALOG, Outcome, Run, State, Step, Stopped, Store, System, Told,
-        flags, roles_of_users,
+        Change, Command, Cut, LACKS_CATALOG, Outcome, Run, State, Step, Stopped, Store, System,
+        Told, flags, roles_of_users,
     },
     preload::Preload,
 };
@@ -346,6 +346,15 @@ impl System for Real<'_> {
             return self.start(cluster).await;
         }
         make(&self.clients[&cluster], change).await.unwrap();
+    }
+
+    /// These clusters are too small for a region with a quorum of its own. `cut_off.rs` tests real nodes.
+    fn has_cuts(&self) -> bool {
+        false
+    }
+
+    fn set_cut(&mut self, _: usize, _: Option<Cut>) {
+        unreachable!("these sequences have no cuts");
     }
 
     async fn set_store(&mut self, store: Store) {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::replacement::Switch;
 
-const BACKUP_ID: &str = "registry/backup-id";
+pub(in crate::registry) const BACKUP_ID: &str = "registry/backup-id";
 
 /// Returns one transaction that creates a keyspace and drops any of the same name. So the name is never missing.
 pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {

@@ -159,6 +159,10 @@ impl<S: System> Player<'_, S> {
         let follows_loss = request.keyspace.is_none() && !seen.is_alive;
         let kinds = [
             (Kind::Restored, true),
+            (
+                Kind::RestoredFromCut,
+                seen.has_cut && request.at == At::Latest,
+            ),
             (Kind::RestoredFromPartialCopy, command.reads_copy),
             (
                 Kind::RestoredWithoutOldKey,

@@ -36,6 +36,8 @@ pub struct Seen {
     /// The number of the key for which it encrypts.
     pub key: usize,
     pub has_stepped_clock: bool,
+    /// Whether a keyspace is cut off from `system`, or was when the cluster was lost.
+    pub has_cut: bool,
     /// The lost cluster of which it has last restored all keyspaces.
     pub predecessor: Option<usize>,
     /// Whether it has restored anything, or was recovered.

@@ -4,6 +4,7 @@
 
 mod commands;
 mod copies;
+mod cuts;
 mod judge;
 mod losses;
 mod moves;
@@ -100,6 +101,7 @@ impl<S: System> Player<'_, S> {
                 }
             }
             93 => self.rehearse(cluster).await,
+            94..96 if self.system.has_cuts() => self.cut_off(cluster).await?,
             _ => self.set_store(Store::Working).await,
         }
         if self.rng.random_bool(0.6) {

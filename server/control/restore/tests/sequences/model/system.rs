@@ -37,6 +37,10 @@ pub trait System {
     async fn start_copy(&mut self, of: usize, has_backups: bool);
     async fn lose(&mut self, cluster: usize);
     async fn change(&mut self, cluster: usize, change: Change);
+    /// Cuts the quorum of a keyspace off from `system`, or ends the cut.
+    fn set_cut(&mut self, cluster: usize, cut: Option<Cut>);
+    /// Returns whether sequences may call [`Self::set_cut`].
+    fn has_cuts(&self) -> bool;
     async fn set_store(&mut self, store: Store);
     /// Sets the distance of a cluster's clocks from the true time.
     async fn set_clock(&mut self, cluster: usize, offset_ms: i64);
@@ -93,6 +97,14 @@ pub enum Store {
     /// It can be read, but not written.
     Full,
     Down,
+}
+
+/// A keyspace whose leader reaches the archive, but no quorum of `system`.
+#[derive(Clone, Debug)]
+pub struct Cut {
+    pub keyspace: String,
+    /// Whether `system` has a quorum on the other side, which goes on writing catalogs.
+    pub has_system: bool,
 }
 
 /// The first field is a keyspace or a user.

@@ -20,8 +20,11 @@ pub enum Kind {
     RestoredWithoutOldKey,
     /// A cluster was restored from one that had itself been restored after a loss.
     RestoredAfterTwoLosses,
+    /// The newest state was restored of a cluster that was lost during a cut.
+    RestoredFromCut,
 }
 
+/// The kinds that both simulated and real clusters can have.
 const KINDS: [Kind; 13] = [
     Kind::Restored,
     Kind::Refused,
@@ -60,10 +63,12 @@ impl Tally {
     }
 
     pub fn assert_has_each_kind(&self) {
-        for kind in KINDS {
-            let count = self.counts.get(&kind).copied().unwrap_or(0);
-            let wanted = self.sequences / SEQUENCES_PER_KIND;
-            assert!(count >= wanted, "{kind:?} is too rare: {self:?}");
-        }
+        KINDS.into_iter().for_each(|kind| self.assert_has(kind));
+    }
+
+    pub fn assert_has(&self, kind: Kind) {
+        let count = self.counts.get(&kind).copied().unwrap_or(0);
+        let wanted = self.sequences / SEQUENCES_PER_KIND;
+        assert!(count >= wanted, "{kind:?} is too rare: {self:?}");
     }
 }

@@ -17,7 +17,11 @@ impl Judge<'_> {
             let is_copied = self
                 .copy
                 .is_none_or(|it| it.number_of(&seen.state.id) >= seen.catalog);
-            seen.is_archived && is_copied
+            // No catalog learns of a first write during a cut. So a copy without that history looks complete.
+            let lacks_files = self
+                .copy
+                .is_some_and(|it| it.lacks_files_of(&seen.state.id));
+            seen.is_archived && is_copied && !(seen.has_cut && lacks_files)
         })
     }
 
