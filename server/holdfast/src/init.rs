@@ -3,17 +3,18 @@
 //! ```text
 //!   DIR/ca/           the CA and all certificates, as `holdfastctl cert --dir` keeps them
 //!   DIR/ctl           runs holdfastctl as the user root
-//!   DIR/cluster.toml  the nodes, for drills and fault tests; `--add` appends to it
+//!   DIR/cluster.toml  the nodes, for drills and fault tests; `--add` and `--remove` edit it
 //!   DIR/node-N/       what goes to one machine: holdfast.toml, certs/, install
 //! ```
 //!
 //! - All input is checked before the first file is written.
 //! - No file is replaced, except `ctl` and the revocation list. `--renew` also replaces certificates, their keys and
-//!   `install`, and can add the revocation list to the settings. For `--restore-from`, see `restore.rs`.
+//!   `install`, and can add the revocation list to the settings. `remove.rs` and `restore.rs` have their own rules.
 //! - Only the owner can read the files. No node's folder has the key of the CA.
 //! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
 
 mod machine;
+mod remove;
 mod restore;
 mod revocation;
 mod texts;
@@ -49,7 +50,7 @@ pub struct InitArgs {
     /// The directory to create. Its name becomes the name of the cluster
     dir: PathBuf,
     /// The nodes. HOST is the IP address or DNS name at which others reach one. ROLE is full, arbiter or reader
-    #[arg(value_name = "ZONE=HOST[=ROLE]", required_unless_present_any = ["renew", "restore_from"])]
+    #[arg(value_name = "ZONE=HOST[=ROLE]", required_unless_present_any = ["renew", "restore_from", "remove"])]
     nodes: Vec<Machine>,
     /// Domain whose subdomains select a keyspace, such as kv.example.com. The certificates cover them
     #[arg(long, value_parser = machine::domain, requires = "nodes", conflicts_with_all = ["add", "renew"])]
@@ -64,6 +65,10 @@ pub struct InitArgs {
     /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
     #[arg(long)]
     add: bool,
+    /// Drop these nodes from an existing DIR, after `holdfastctl node remove`. The other nodes then join through each
+    /// other
+    #[arg(long, value_name = "node-N", value_delimiter = ',', conflicts_with_all = ["add", "renew", "nodes", "restore_from", "domain", "backup_to"])]
+    remove: Vec<String>,
     /// Replace the certificates of all nodes and of the user root in an existing DIR, and give the nodes its
     /// revocation list. New certificates are valid for a year
     #[arg(long, conflicts_with_all = ["add", "nodes"])]
@@ -116,6 +121,8 @@ pub fn run(args: &InitArgs, warnings: &mut Vec<String>) -> Result<String> {
     let dir = &args.dir;
     let (nodes, files) = if args.renew {
         (renew(dir, warnings)?, "new certificates")
+    } else if !args.remove.is_empty() {
+        (remove::nodes(dir, &args.remove, warnings)?, "settings")
     } else if args.add {
         (add(dir, &args.nodes)?, "settings and certificates")
     } else if let Some(from) = &args.restore_from

@@ -27,7 +27,12 @@ check_path() {
   done
 }
 
+# without_lists FILE: prints a file without what `holdfast init --remove` changes. A running node needs none of that.
+without_lists() { sed -e '/^members = \[$/,/^\]$/d' -e '/^join = \[.*\]$/d' -e 's/^id = \([0-9]*\)$/name = "node-\1"/' "$1"; }
+
 is_running() { [ "$(systemctl show --property MainPID --value holdfast)" != 0 ]; }
+
+has_joined() { [ -e "$data/identity.json" ]; }
 
 # A share may deny access to root.
 as_holdfast() { setpriv --reuid holdfast --regid "$(id -g holdfast)" --init-groups "$@"; }
@@ -69,11 +74,14 @@ installed=$(holdfast start --config /etc/holdfast/holdfast.toml --check 2>/dev/n
 is_changed=false
 for file in holdfast.toml certs/ca.pem; do
   cmp -s $file /etc/holdfast/$file && continue
+  [ -e /etc/holdfast/$file ] && present=$(without_lists /etc/holdfast/$file) || present=
+  # A node that has not met its cluster yet must restart to use a new list.
+  grep -qs '^join = ' $file && [ "$(without_lists $file)" = "$present" ] && has_joined && continue
   is_changed=true
   # `holdfast init --renew` adds these lines to older settings.
   [ -e /etc/holdfast/$file ] &&
     added=$(grep -Ex '(client|peer)_crl_file = "/etc/holdfast/certs/revoked.crl"' $file | grep -vxFf /etc/holdfast/$file) &&
-    [ "$(grep -vxF "$added" $file)" = "$(cat /etc/holdfast/$file)" ] && continue
+    [ "$(without_lists $file | grep -vxF "$added")" = "$present" ] && continue
   for dir in "$data" "$(setting "$installed" node data_dir)"; do
     [ -e "$dir/identity.json" ] || continue
     remedy="if this is the right machine, make the files equal"

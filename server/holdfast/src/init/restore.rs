@@ -40,7 +40,8 @@ pub fn prepare(args: &InitArgs, from: &str, warnings: &mut Vec<String>) -> Resul
     let nodes = successors(args, &former[0])?;
     warnings.extend(nodes[0].config.warnings());
     revocation::refresh_list(dir, &ca)?;
-    let kept_in = set_aside(dir, &former)?;
+    let folders = former.iter().map(|it| it.name.as_str());
+    let kept_in = set_aside(dir, folders.chain(["cluster.toml"]))?;
     warnings.push(format!(
         "all nodes get the settings of {}; the former folders and cluster.toml are now in {}",
         former[0].name,
@@ -87,8 +88,8 @@ fn successors(args: &InitArgs, first: &Node) -> Result<Vec<Node>> {
     })
 }
 
-/// Moves the files that describe the former nodes into a new folder, and returns its name.
-fn set_aside(dir: &Path, nodes: &[Node]) -> Result<String> {
+/// Moves the files that describe former nodes into a new folder, and returns its name.
+pub fn set_aside<'a>(dir: &Path, names: impl Iterator<Item = &'a str>) -> Result<String> {
     let mut number = 1;
     while dir.join(format!("former-{number}")).exists() {
         number += 1;
@@ -96,11 +97,7 @@ fn set_aside(dir: &Path, nodes: &[Node]) -> Result<String> {
     let folder = format!("former-{number}");
     // The files move afterwards, so that a failure deletes none of them.
     fill_new_directory(&dir.join(&folder), || Ok(()))?;
-    for name in nodes
-        .iter()
-        .map(|it| it.name.as_str())
-        .chain(["cluster.toml"])
-    {
+    for name in names {
         let path = dir.join(name);
         if path.exists() {
             fs::rename(&path, dir.join(&folder).join(name)).map_err(at(&path))?;

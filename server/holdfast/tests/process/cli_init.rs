@@ -215,6 +215,54 @@ fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
 }
 
 #[test]
+fn after_a_removal_all_files_name_only_the_present_nodes() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.init(THREE);
+    desk.init("prod --add c=10.0.0.4");
+    desk.init("prod --add c=10.0.0.5 far=10.0.0.6=reader");
+    let file = desk.path("node-1/holdfast.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + "# Mine\n").unwrap();
+    desk.refuses("prod --remove node-4,node-9", "no node `node-9`");
+    desk.refuses("prod --remove root", "no node `root`");
+    let all_full = "node-1,node-2,node-3,node-4,node-5";
+    desk.refuses(&format!("prod --remove {all_full}"), "role full");
+    let naming = |host: &str| {
+        let mut files = desk.files();
+        let is_former = |path: &Path| path.to_str().unwrap().contains("/former-");
+        files.retain(|path, text| text.contains(host) && !is_former(path));
+        files.retain(|path, _| !path.starts_with(desk.path("ca")));
+        Vec::from_iter(files.into_keys())
+    };
+
+    desk.init("prod --remove node-4");
+    assert_eq!(naming("10.0.0.4"), [""; 0].map(PathBuf::from));
+    assert_eq!(desk.node("node-1").0.cluster.members.len(), 3);
+
+    // The folder of this founder was deleted by hand.
+    fs::remove_dir_all(desk.path("node-3")).unwrap();
+    desk.init("prod --remove node-3");
+    assert_eq!(naming("10.0.0.3"), [""; 0].map(PathBuf::from));
+    let join = [1, 2, 5].map(|it| format!("https://10.0.0.{it}:2379"));
+    for name in ["node-1", "node-2", "node-5", "node-6"] {
+        let (config, _) = desk.node(name);
+        assert_eq!((&*config.node.name, config.node.id), (name, 0));
+        assert_eq!(config.cluster.join, join);
+    }
+    let files = desk.files();
+    assert!(files[&file].contains("# Mine"));
+    assert!(files[&desk.path("ctl")].contains(&join.join(",")));
+    assert!(files.contains_key(&desk.path("former-1/node-4/holdfast.toml")));
+    let for_drills: toml::Table = files[&desk.path("cluster.toml")].parse().unwrap();
+    assert_eq!(for_drills["nodes"].as_array().unwrap().len(), 4);
+
+    desk.init("prod --remove node-3,node-4");
+    assert!(files == desk.files(), "a repeat has changed files");
+    desk.init("prod --add c=10.0.0.3");
+    assert_eq!(desk.node("node-7").0.cluster.join, join);
+}
+
+#[test]
 fn a_renewal_replaces_only_certificates_and_ctl_and_follows_a_new_address() {
     let _shared = MACHINE.read();
     let desk = Desk::new();

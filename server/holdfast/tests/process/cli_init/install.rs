@@ -187,6 +187,21 @@ fn a_failed_start_is_reported_and_the_folder_can_be_corrected_until_the_node_has
 }
 
 #[test]
+fn a_node_with_data_takes_the_lists_of_a_removal_without_a_restart() {
+    let _shared = MACHINE.read();
+    let host = Host::new(THREE);
+    host.install(&[], 0);
+    host.write("holdfast/identity.json", "{}");
+    for (name, gone) in [("node-3", "10.0.0.3"), ("node-2", "10.0.0.2")] {
+        host.0.init(&format!("prod --remove {name}"));
+        assert!(host.install(&[], 0).contains("The node keeps running"));
+        assert!(!host.read("etc/holdfast/holdfast.toml").contains(gone));
+    }
+    host.edit("name = \"node-1\"", "name = \"node-2\"");
+    host.refuses("holdfast.toml differs");
+}
+
+#[test]
 fn the_unit_follows_the_edited_directories() {
     let _shared = MACHINE.read();
     let host = Host::new(&format!("{THREE} --backup-to /mnt/first"));
