@@ -44,6 +44,8 @@ pub struct Observation {
     pub found_home: Option<String>,
     /// Why the leader refuses writes that add data, if it does.
     pub writes_refused: Option<WritesRefused>,
+    /// The keyspace that must confirm the rights of this one's users. `None` if they are served without it.
+    pub rights_from: Option<KeyspaceId>,
 }
 
 /// Why a keyspace refuses writes that add data.
@@ -84,6 +86,7 @@ impl Observation {
             objectives: Objectives::default(),
             found_home: None,
             writes_refused: None,
+            rights_from: None,
         }
     }
 

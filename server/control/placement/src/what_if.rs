@@ -1,4 +1,6 @@
 //! Predicts how the loss of zones or nodes would affect each keyspace: its leader, its latency and its objectives.
+//!
+//! The answer is for the users of a keyspace. So a keyspace also stops if their rights cannot be confirmed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +29,7 @@ pub struct Outlook {
     pub name: String,
     /// The current leader, before the loss.
     pub leader_now: Option<NodeId>,
-    /// The predicted leader after the loss. `None` without a quorum.
+    /// The predicted leader after the loss. `None` if the keyspace stops for its users.
     pub leader_then: Option<NodeId>,
     /// The voters that survive the loss and can acknowledge writes.
     pub voters_left: BTreeSet<NodeId>,
@@ -42,9 +44,28 @@ pub struct Outlook {
 }
 
 impl Outlook {
-    /// Returns whether a quorum survives the loss, so that writes continue.
+    /// Returns whether a quorum of the keyspace's own voters survives the loss.
     pub fn has_quorum(&self) -> bool {
         self.voters_left.len() >= self.quorum
+    }
+
+    /// Returns whether the keyspace is known to serve after the loss, even if it misses an objective.
+    fn is_sure(&self) -> bool {
+        let is_objective = |it: &Broken| matches!(it, Broken::Rto { .. } | Broken::Rpo { .. });
+        self.broken.iter().all(is_objective)
+    }
+
+    /// Stops the keyspace for its users. Its quorum still has every write, so its RPO holds.
+    fn refuse_users(&mut self, rto: Option<Duration>) {
+        self.leader_then = None;
+        for latency in self.latencies.values_mut() {
+            latency.then = None;
+        }
+        self.broken = vec![Broken::Rights];
+        self.broken.extend(rto.map(|objective| Broken::Rto {
+            objective,
+            expected: None,
+        }));
     }
 }
 
@@ -63,6 +84,10 @@ pub struct ZoneLatency {
 pub enum Broken {
     /// Too few working voters are left.
     Quorum,
+    /// The keyspace has a quorum, but the one that confirms the rights of its users has none.
+    Rights,
+    /// The keyspace that confirms the rights of its users cannot be shown to survive.
+    RightsInDoubt,
     /// The keyspace has no known leader now, so the loss cannot be shown to be safe.
     Unverified,
     /// The members are changing. A quorum of the old and of the new voters is needed, and the two sets are not known.
@@ -88,6 +113,10 @@ impl std::fmt::Display for Broken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Quorum => f.write_str("no quorum: writes and linearizable reads stop"),
+            Self::Rights => f.write_str(
+                "system has no quorum, so users are refused; `keyspace alter --stale-rights serve` changes that",
+            ),
+            Self::RightsInDoubt => f.write_str("its users need system, which may find no quorum"),
             Self::Unverified => f.write_str("no leader now: replication cannot be checked"),
             Self::Changing => f.write_str("its members are changing now: ask again"),
             Self::Links => {
@@ -140,9 +169,21 @@ pub fn what_if(
         let outlook = outlook(&index, *keyspace, observation, &is_lost);
         (*keyspace, outlook)
     });
-    WhatIf {
-        keyspaces: keyspaces.collect(),
+    let mut keyspaces: BTreeMap<KeyspaceId, Outlook> = keyspaces.collect();
+    for (keyspace, observation) in &observed.keyspaces {
+        let Some(source) = observation.rights_from.and_then(|id| keyspaces.get(&id)) else {
+            continue;
+        };
+        let (has_quorum, is_sure) = (source.has_quorum(), source.is_sure());
+        let outlook = keyspaces.get_mut(keyspace);
+        let outlook = outlook.expect("every keyspace has an outlook");
+        if outlook.has_quorum() && !has_quorum {
+            outlook.refuse_users(observation.objectives.rto);
+        } else if outlook.is_sure() && !is_sure {
+            outlook.broken.insert(0, Broken::RightsInDoubt);
+        }
     }
+    WhatIf { keyspaces }
 }
 
 fn outlook(

@@ -31,7 +31,7 @@ use super::{
     local_view::{LocalView, explanation, micros},
     observe::Observer,
 };
-use holdfast_keyspace::{ChangeError, Registry, placement_spec};
+use holdfast_keyspace::{ChangeError, Registry, SYSTEM_GROUP, placement_spec};
 
 /// Why a placement report cannot be made.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +89,20 @@ impl ClusterState {
     fn seen(&self, keyspace: &Keyspace) -> &Observation {
         let seen = self.observed.keyspaces.get(&keyspace.group_id);
         seen.expect("every keyspace was observed")
+    }
+
+    /// Makes each keyspace depend on `system`, unless it serves with the rights that it last knew.
+    fn count_rights(&mut self) {
+        for keyspace in &self.keyspaces {
+            let settings = keyspace.settings.as_ref();
+            let serves_alone = keyspace.group_id == SYSTEM_GROUP
+                || settings.is_some_and(|it| it.serves_stale_rights());
+            if let Some(seen) = self.observed.keyspaces.get_mut(&keyspace.group_id)
+                && !serves_alone
+            {
+                seen.rights_from = Some(SYSTEM_GROUP);
+            }
+        }
     }
 
     fn risks(&self) -> BTreeMap<u64, Vec<String>> {
@@ -235,7 +249,10 @@ impl Reports {
             .map(|member| (member.id, member.zone.as_str()))
             .collect();
         let lost = lost_nodes(lost, &zones).map_err(ReportError::UnknownTarget)?;
-        let state = self.observe_all().await?;
+        let mut state = self.observe_all().await?;
+        if self.registry.is_protected() {
+            state.count_rights();
+        }
         let mut outlooks = what_if(&state.observed, &BTreeSet::new(), &lost).keyspaces;
         let keyspaces = state.keyspaces.iter().filter_map(|keyspace| {
             let outlook = outlooks.remove(&keyspace.group_id)?;

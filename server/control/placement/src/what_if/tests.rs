@@ -156,3 +156,35 @@ fn a_leader_that_alone_reaches_the_others_cannot_be_lost() {
     assert_eq!(lost(&world, &["a"], &[]).broken, [Broken::Links]);
     assert_eq!(lost(&world, &["b"], &[]).broken, []);
 }
+
+#[test]
+fn a_keyspace_stops_with_the_one_that_confirms_the_rights_of_its_users() {
+    let mut world = World::new("a: 1 2, b: 3 4, c: 5 6");
+    world.keyspace(1, spec(Survive::Zone, "a"), &[1, 2, 3, 4, 5]);
+    let orders = world.keyspace(7, spec(Survive::Node, "c"), &[5, 6, 1]);
+    orders.objectives = Objectives {
+        rto: Some(Duration::from_secs(60)),
+        rpo: Some(Duration::ZERO),
+    };
+    assert_eq!(lost(&world, &["a", "b"], &[]).broken, []);
+
+    world.seen(7).rights_from = Some(1);
+    for lost_nodes in
+        (0..64).map(|set| Vec::from_iter((1..=6).filter(|id| set >> (id - 1) & 1 == 1)))
+    {
+        let left = |voters: &[NodeId]| voters.iter().filter(|it| !lost_nodes.contains(it)).count();
+        let serves = left(&[5, 6, 1]) >= 2 && left(&[1, 2, 3, 4, 5]) >= 3;
+        let outlook = lost(&world, &[], &lost_nodes);
+        assert_eq!(outlook.leader_then.is_some(), serves, "{lost_nodes:?}");
+        assert_eq!(outlook.broken.is_empty(), serves, "{lost_nodes:?}");
+    }
+    let outlook = lost(&world, &["a", "b"], &[]);
+    assert!(matches!(
+        outlook.broken[..],
+        [Broken::Rights, Broken::Rto { expected: None, .. }]
+    ));
+    assert_eq!(outlook.latencies["c"].then, None);
+    assert_eq!(lost(&world, &["b", "c"], &[]).broken[0], Broken::Quorum);
+    world.seen(1).changing = true;
+    assert_eq!(lost(&world, &["b"], &[]).broken, [Broken::RightsInDoubt]);
+}
