@@ -284,8 +284,10 @@ impl Controller {
                 .keyspaces
                 .values()
                 .filter(|keyspace| is_placed(keyspace));
+            let places_system =
+                system::is_placed_by_planner(&roster, self.observer.config.all_vote);
             let placed: Vec<&Keyspace> = placed
-                .chain(roster.has_changed.then_some(&system_keyspace))
+                .chain(places_system.then_some(&system_keyspace))
                 .collect();
             if placed.is_empty() {
                 continue;

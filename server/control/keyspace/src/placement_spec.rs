@@ -294,7 +294,7 @@ pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> 
 /// The settings that affect placement. Other settings can be altered whatever the state of the nodes.
 const PLACING: [&str; 5] = ["home", "failover", "zones", "survive", "replicas"];
 
-/// Checks that the current nodes can satisfy a keyspace after `fields` were altered. Its voters move later.
+/// Checks that the members can satisfy a keyspace after `fields` were altered. Its voters move later.
 pub fn check_altered(
     keyspace: &Keyspace,
     fields: &[String],

@@ -18,7 +18,10 @@
 mod distance;
 mod shares;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use self::shares::{capacity, fill, spread};
 use crate::{
@@ -83,10 +86,32 @@ impl Choice {
 /// fewest replicas of the same kind (home or other) is chosen. `auto_home` is the current home of a keyspace with
 /// [`Home::Auto`](crate::Home::Auto).
 ///
+/// A long outage refuses nothing that a short one allows. If the other nodes are too few, members that are permanently
+/// down count too, as long as a majority of the chosen voters is up.
+///
 /// # Errors
 ///
-/// Returns [`Unmet`] if the usable nodes cannot satisfy the spec.
+/// Returns [`Unmet`] if the members cannot satisfy the spec.
 pub fn choose_voters(
+    keyspace: KeyspaceId,
+    spec: &PlacementSpec,
+    auto_home: Option<&str>,
+    cluster: &Cluster,
+    load: &BTreeMap<NodeId, Load>,
+) -> Result<Choice, Unmet> {
+    choose_among_usable(keyspace, spec, auto_home, cluster, load).or_else(|unmet| {
+        let mut patient = cluster.clone();
+        patient.policy.dead_after = Duration::MAX;
+        let has_quorum = |choice: &Choice| {
+            let up = choice.voters.iter().filter(|it| cluster.is_up(it.node));
+            up.count() >= majority(choice.voters.len())
+        };
+        let choice = choose_among_usable(keyspace, spec, auto_home, &patient, load);
+        choice.ok().filter(has_quorum).ok_or(unmet)
+    })
+}
+
+fn choose_among_usable(
     keyspace: KeyspaceId,
     spec: &PlacementSpec,
     auto_home: Option<&str>,
@@ -227,7 +252,7 @@ impl ChoiceInput<'_> {
                 usable,
             });
         }
-        let cap = self.zone_cap(index, &order, replicas);
+        let cap = self.zone_cap(replicas);
         self.drop_far_zones(index, &mut order, replicas, cap);
         let counts = match survive {
             Survive::Node => fill(index, &order, replicas, cap, self.voters.is_empty()),
@@ -255,7 +280,7 @@ impl ChoiceInput<'_> {
         while replicas > usable {
             replicas -= 2;
         }
-        let cap = self.zone_cap(index, &order, replicas);
+        let cap = self.zone_cap(replicas);
         self.drop_far_zones(index, &mut order, replicas, cap);
         let counts = match self.spec.survive {
             Survive::Node => fill(index, &order, replicas, cap, self.voters.is_empty()),
@@ -373,13 +398,10 @@ impl ChoiceInput<'_> {
     }
 
     /// Returns the most voters that a zone gets while other zones have room.
-    fn zone_cap(&self, index: &Index<'_>, order: &[(usize, Role)], replicas: usize) -> usize {
-        let first_size = order
-            .first()
-            .map_or(0, |(zone, _)| index.zones[*zone].usable.len());
+    fn zone_cap(&self, replicas: usize) -> usize {
         match self.spec.survive {
             Survive::Zone => (replicas - 1) / 2,
-            Survive::Node if first_size >= replicas && self.shape(index).may_be_local() => replicas,
+            // The other voters keep a copy outside the zone that has the majority.
             Survive::Node => majority(replicas),
         }
     }

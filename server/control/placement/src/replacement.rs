@@ -118,7 +118,10 @@ pub(crate) fn weakens_unasked(
     }
     // The goal `node` asks for a majority in one zone, and `Shape` says in which.
     let holder = |voters: &BTreeSet<NodeId>| quorum_zone(index, voters.iter().copied());
-    if spec.survive == Survive::Node && holder(next) != holder(voters) {
+    let main_zone = Shape::new(index, spec, voters).main_zone();
+    // If the home is too small for it, no operator has asked that another zone becomes indispensable.
+    let is_unasked = holder(voters).is_none() && main_zone.is_some() && holder(next) != main_zone;
+    if spec.survive == Survive::Node && holder(next) != holder(voters) && !is_unasked {
         return false;
     }
     is_weaker(index, next, voters)

@@ -10,6 +10,7 @@ use crate::{
     choice::ChoiceInput,
     index::{Index, State},
     quorum::{majority, working_voters},
+    shape::Shape,
     step::{nodes, row},
 };
 
@@ -103,7 +104,12 @@ pub(crate) fn risks_of(
     match choice_input.strict(index, &|_| Load::default()) {
         Ok(wanted) => {
             let wanted = wanted.iter().map(|(node, _)| *node);
+            // The controller of an older version keeps such a keyspace in one zone. A risk that only upgraded nodes
+            // report would stop a rolling upgrade.
+            let sites = Shape::new(index, &observation.spec, voters).sites().len();
+            let may_await_upgrade = survive == Survive::Node && sites >= 3;
             if let Some(zone) = zone_of_all_copies(index, observation)
+                && !may_await_upgrade
                 && only_zone(index, wanted).is_none()
             {
                 risks.push(format!(

@@ -1,4 +1,4 @@
-//! Decides how many voters a keyspace gets, which zone has their majority, and whether one zone may have them all.
+//! Decides how many voters a keyspace gets, and which zone has their majority.
 //!
 //! Only the settings and the members decide this. The hash or the writers that choose an automatic home must not decide
 //! which of two sites a keyspace can lose.
@@ -45,7 +45,7 @@ impl<'a> Shape<'a> {
     }
 
     /// Returns the allowed zones that can lead.
-    fn sites(&self) -> Vec<&'a str> {
+    pub(crate) fn sites(&self) -> Vec<&'a str> {
         let zones = self.members.keys().copied();
         zones
             .filter(|zone| self.index.cluster.can_lead(zone))
@@ -76,13 +76,6 @@ impl<'a> Shape<'a> {
             [one, other] if weight(one) < weight(other) => Some(other),
             _ => None,
         }
-    }
-
-    /// Returns whether one zone may have all voters. Among three sites, an operator asks for that with the goal `node`.
-    /// Even then, a keyspace that has a copy in a second zone keeps one.
-    pub(crate) fn may_be_local(&self) -> bool {
-        let zones = self.voters.iter().map(|node| self.index.zone_of(*node));
-        self.sites().len() >= 3 && BTreeSet::from_iter(zones).len() <= 1
     }
 
     /// Returns the number of voters in zones of these sizes: the most with which the keyspace meets its goal.

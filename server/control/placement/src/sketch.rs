@@ -48,6 +48,14 @@ pub(crate) fn spec(survive: Survive, zones: &str) -> PlacementSpec {
     spec
 }
 
+/// Creates a placement spec that keeps all voters in one zone.
+pub(crate) fn only_in(zone: &str) -> PlacementSpec {
+    PlacementSpec {
+        zones: vec![zone.to_owned()],
+        ..spec(Survive::Node, zone)
+    }
+}
+
 /// A test cluster with a planner, in which steps can be applied at once.
 pub(crate) struct World {
     pub(crate) observed: Observed,

@@ -83,7 +83,7 @@ impl PlacementSpec {
     }
 }
 
-/// Why the current nodes cannot satisfy a placement spec. Nodes that are permanently down do not count.
+/// Why the current nodes cannot satisfy a placement spec. Its figures leave out nodes that are permanently down.
 ///
 /// A retry does not help: the spec or the nodes must change.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use holdfast_client::{
     Client,
-    proto::v1::{KeyspaceSettings, PlacedKeyspace},
+    proto::v1::{KeyspaceSettings, PlacedKeyspace, StaleRights, SurvivalGoal},
 };
 use holdfast_proto::v1::{ExplainRequest, Explanation, placement_client::PlacementClient};
+use holdfast_testing::wait::holds_in;
 
 use crate::{
+    backup::tool::try_ctl,
     crashes::steps::ensure,
     harness::{Cluster, PATIENCE, channel, run, until},
     placement::{HOME_WITHIN, until_led_by},
@@ -37,6 +39,55 @@ async fn explained_by(cluster: &Cluster, node: u64, keyspace: &str) -> Result<Ex
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn with_users_a_keyspace_is_predicted_to_stop_with_system_unless_it_serves_stale_rights() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 6, |config| {
+                config.auth.bcrypt_cost = 4;
+                let zone = |id: u64| format!("zone-{}", id.div_ceil(2));
+                config.node.zone = zone(config.node.id);
+                for member in &mut config.cluster.members {
+                    member.zone = zone(member.id);
+                }
+            })
+            .await;
+            let client = cluster.client(1).await;
+            for (name, choice) in [
+                ("refuses", StaleRights::Refuse),
+                ("serves", StaleRights::Serve),
+            ] {
+                let settings = KeyspaceSettings {
+                    home: "zone-3".into(),
+                    survive: SurvivalGoal::Node.into(),
+                    stale_rights: choice.into(),
+                    ..Default::default()
+                };
+                client.create_keyspace(name, settings).await.unwrap();
+            }
+            until("one founder gives up its vote", PATIENCE, async || {
+                let system = overview_of(&client, "system").await?;
+                holds_in(system.voters.len() == 5, system)
+            })
+            .await;
+            let until_left = async |client: &Client, wanted: &[&str]| {
+                until("what-if names what is left", PATIENCE, async || {
+                    let answer = client.what_if(vec!["zone-1".into(), "zone-2".into()]).await;
+                    let mut left = answer.map_err(|it| it.to_string())?.keyspaces;
+                    left.retain(|it| it.leader_then != 0);
+                    holds_in(left.iter().map(|it| &it.name).eq(wanted), left)
+                })
+                .await;
+            };
+            until_left(&client, &["refuses", "serves"]).await;
+            for line in ["user add root:secret", "auth enable"] {
+                try_ctl(&cluster, line).await.unwrap();
+            }
+            let root = cluster.connect(1, |it| it.user("root", "secret")).await;
+            until_left(&root, &["serves"]).await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -9,7 +9,7 @@ use holdfast_proto::v1::{
 use super::{Membership, MembershipError};
 use crate::{
     limits,
-    placement::{is_placed, observe::NodeReports, votes},
+    placement::{is_placed, observe::NodeReports, system, votes},
 };
 use holdfast_keyspace::{
     ChangeError, SYSTEM_GROUP,
@@ -215,7 +215,11 @@ impl Overview {
                     && keyspace.learners.is_empty()
                     && keyspace.readers.len() == readers.len()
             };
-            let may_move = roster.has_changed || is_placed(keyspace);
+            let may_move = if id == SYSTEM_GROUP {
+                system::is_placed_by_planner(roster, self.observed.cluster.all_vote(&seen.spec))
+            } else {
+                roster.has_changed || is_placed(keyspace)
+            };
             let has_its_voters =
                 !may_move || wanted_voters(&self.observed, id).as_ref() == Some(&seen.voters);
             seen.leader.is_some() && !seen.changing && has_its_learners && has_its_voters

@@ -63,6 +63,16 @@ impl SystemGroup {
     }
 }
 
+/// Returns whether the controller chooses the voters of the system group. Otherwise all founders vote.
+///
+/// An even number of founders survives every loss that it did, and more, if one of them has no vote.
+pub(crate) fn is_placed_by_planner(roster: &Roster, all_vote: bool) -> bool {
+    let founders = roster.founders.len();
+    let has_spare_founder = founders > 3 && founders.is_multiple_of(2) && !all_vote;
+    // Without the feature, a member may not know a change of voters in `system`.
+    roster.has_changed || (has_spare_founder && roster.has_feature(features::MEMBERS))
+}
+
 /// Gives the system group the zone with most of its voters as its home, so that an election moves no replica.
 pub(crate) fn settle_home(observed: &mut Observed) {
     let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) else {
@@ -265,5 +275,28 @@ impl Controller {
             change: Some(change),
         };
         self.ask_leader(self.node, request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_even_number_of_founders_gets_a_spare_unless_all_must_vote() {
+        let placed = |features: Vec<String>, all_vote| {
+            let is_placed = |founders: &u64| {
+                let roster = Roster {
+                    founders: (1..=*founders).collect(),
+                    features: features.clone(),
+                    ..Roster::default()
+                };
+                is_placed_by_planner(&roster, all_vote)
+            };
+            Vec::from_iter((1..=8).filter(is_placed))
+        };
+        assert_eq!(placed(features::names(), false), [4, 6, 8]);
+        assert!(placed(features::names(), true).is_empty());
+        assert!(placed(Vec::new(), false).is_empty());
     }
 }

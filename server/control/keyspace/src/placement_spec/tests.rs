@@ -158,8 +158,9 @@ fn altering_refuses_what_the_nodes_do_not_meet_and_nothing_else() {
     assert!(alter(SurvivalGoal::Zone, 5).is_err(), "three are in a");
     assert!(alter(SurvivalGoal::Node, 7).is_err());
 }
+
 #[test]
-fn a_limit_can_be_altered_while_nodes_are_dead() {
+fn a_long_outage_refuses_no_setting_that_the_members_can_satisfy() {
     let mut lost = cluster(&["a", "b", "c"]);
     lost.nodes.get_mut(&3).unwrap().health = Health::Down {
         since: Duration::ZERO,
@@ -177,6 +178,18 @@ fn a_limit_can_be_altered_while_nodes_are_dead() {
     };
     let alter = |field: &str| {
         let fields = ["owner".to_owned(), field.to_owned()];
+        check_altered(&keyspace, &fields, &lost, &Contents::default())
+    };
+    assert!(alter("bytes_max").is_ok());
+    for field in PLACING {
+        assert!(alter(field).is_ok(), "{field}");
+    }
+    let created = place("new", &Default::default(), &lost, &Contents::default());
+    assert_eq!(created.unwrap().voters, [1, 2, 3]);
+
+    lost.nodes.remove(&3);
+    let alter = |field: &str| {
+        let fields = [field.to_owned()];
         check_altered(&keyspace, &fields, &lost, &Contents::default())
     };
     assert!(alter("bytes_max").is_ok());

@@ -75,8 +75,13 @@ fn five_nodes_that_cannot_share_five_voters_hold_three() {
 
 #[test]
 fn goal_node_puts_voters_at_home_then_in_failover_zones_then_nearby() {
-    let at_home = chosen(&spec(Survive::Node, "b"), &cluster("a: 1, b: 2 3 4, c: 5")).unwrap();
-    assert_eq!(at_home.nodes(), [2, 3, 4].into());
+    let (mut at_home, large) = (spec(Survive::Node, "b"), cluster("a: 1, b: 2 3 4, c: 5"));
+    assert_eq!(
+        per_zone(&chosen(&at_home, &large).unwrap()),
+        BTreeMap::from([("a", 1), ("b", 2)])
+    );
+    at_home.zones = vec!["b".to_owned()];
+    assert_eq!(chosen(&at_home, &large).unwrap().nodes(), [2, 3, 4].into());
 
     let failover = chosen(
         &spec(Survive::Node, "b, c"),
@@ -154,22 +159,23 @@ fn more_replicas_than_nodes_or_capacity_in_the_zones_are_refused() {
 }
 
 #[test]
-fn a_node_that_is_permanently_down_is_not_usable() {
-    let mut cluster = cluster("a: 1, b: 2, c: 3");
-    cluster.now = secs(1_000);
-    let node = cluster.nodes.get_mut(&3).unwrap();
-    node.health = Health::Down { since: secs(800) };
-    let asked = spec(Survive::Zone, "a");
-    assert!(chosen(&asked, &cluster).is_ok(), "down is not dead");
-    // The node's whole zone is down, so the longer timeout `zone_dead_after` applies.
-    cluster.now = secs(2_600);
-    let unmet = chosen(&asked, &cluster).unwrap_err();
-    assert_eq!(
-        unmet,
-        Unmet::TooFewZones {
-            zones: vec!["a".to_owned(), "b".to_owned()]
+fn a_node_that_is_permanently_down_is_chosen_only_if_the_others_are_too_few() {
+    let choose = |drawn: &str, dead: &[NodeId], survive| {
+        let mut cluster = cluster(drawn);
+        cluster.now = secs(10_000);
+        for id in dead {
+            cluster.nodes.get_mut(id).unwrap().health = Health::Down { since: secs(0) };
         }
-    );
+        chosen(&spec(survive, "a"), &cluster).map(|it| Vec::from_iter(it.nodes()))
+    };
+    let five = "a: 1 2, b: 3 4, c: 5";
+    assert_eq!(choose(five, &[2, 4], Survive::Zone), Ok(vec![1, 3, 5]));
+    assert_eq!(choose(five, &[5], Survive::Zone), Ok(vec![1, 2, 3, 4, 5]));
+    for survive in [Survive::Zone, Survive::Node] {
+        let three = "a: 1, b: 2, c: 3";
+        assert_eq!(choose(three, &[3], survive), Ok(vec![1, 2, 3]));
+        assert!(choose(three, &[2, 3], survive).is_err(), "no quorum is up");
+    }
 }
 
 #[test]

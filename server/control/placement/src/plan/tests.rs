@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::{
     Health, Home, PlacementSpec, Survive,
-    sketch::{World, millis, secs, spec},
+    sketch::{World, millis, only_in, secs, spec},
 };
 
 const THREE: &str = "a: 1, b: 2, c: 3";
@@ -192,10 +192,10 @@ fn nothing_is_done_for_a_leader_that_is_down() {
 #[test]
 fn leaders_of_a_zone_are_evened_out_from_a_difference_of_two() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
-    world.keyspace(1, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(1, only_in("a"), &[1, 2, 3]);
     assert_eq!(world.run(secs(60)), none());
-    world.keyspace(2, spec(Survive::Node, "a"), &[1, 2, 3]);
-    world.keyspace(3, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(2, only_in("a"), &[1, 2, 3]);
+    world.keyspace(3, only_in("a"), &[1, 2, 3]);
     let taken = world.run(secs(60));
     assert_eq!(taken.len(), 2, "{taken:?}");
     let leaders: BTreeSet<_> = (1..=3).map(|id| world.seen(id).leader).collect();
@@ -206,7 +206,7 @@ fn leaders_of_a_zone_are_evened_out_from_a_difference_of_two() {
 fn leaders_are_not_evened_out_with_a_node_that_is_not_fit() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
     for id in 1..=4 {
-        world.keyspace(id, spec(Survive::Node, "a"), &[1, 2, 3]);
+        world.keyspace(id, only_in("a"), &[1, 2, 3]);
         world.seen(id).lag.insert(2, 9_000);
     }
     world.health(3, Health::Sick);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     Health, Node, NodeId, PlacementSpec, Survive,
-    sketch::{World, secs, spec},
+    sketch::{World, only_in, secs, spec},
 };
 
 const NINE: &str = "a: 1 2 3, b: 4 5 6, c: 7 8 9";
@@ -132,10 +132,10 @@ fn a_lost_zone_is_replaced_only_as_far_as_spares_exist() {
 #[test]
 fn more_replicas_and_another_goal_are_reached_step_by_step() {
     let mut world = World::new(NINE);
-    let mut asked = spec(Survive::Node, "a");
+    let mut asked = only_in("a");
     world.keyspace(7, asked.clone(), &[1, 2, 3]);
     assert_eq!(world.run(secs(60)), none());
-    asked.survive = Survive::Zone;
+    (asked.survive, asked.zones) = (Survive::Zone, Vec::new());
     asked.failover = vec!["b".to_owned(), "c".to_owned()];
     world.seen(7).spec = asked.clone();
     let taken = world.run(secs(60));
@@ -152,9 +152,9 @@ fn more_replicas_and_another_goal_are_reached_step_by_step() {
 #[test]
 fn a_leader_that_is_to_leave_hands_over_first() {
     let mut world = World::new(NINE);
-    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.keyspace(7, only_in("a"), &[1, 2, 3]);
     world.run(secs(20));
-    world.seen(7).spec = spec(Survive::Node, "b");
+    world.seen(7).spec = only_in("b");
     let taken = world.run(secs(60));
     let actions: Vec<&str> = taken
         .iter()
@@ -175,7 +175,7 @@ fn a_leader_that_is_to_leave_hands_over_first() {
 #[test]
 fn an_unwanted_learner_is_removed() {
     let mut world = World::new(NINE);
-    let seen = world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    let seen = world.keyspace(7, only_in("a"), &[1, 2, 3]);
     seen.learners.insert(9);
     assert_eq!(world.run(secs(60)), ["0 s: 7: remove learner 9"]);
 }
@@ -205,7 +205,7 @@ fn concurrent_voter_changes_are_limited() {
 fn replicas_of_a_zone_are_evened_out_one_at_a_time() {
     let mut world = World::new("a: 1 2 3, b: 4, c: 5");
     for id in 1..=6 {
-        world.keyspace(id, spec(Survive::Node, "a"), &[1, 2, 3]);
+        world.keyspace(id, only_in("a"), &[1, 2, 3]);
     }
     let seats = |world: &World, node: NodeId| {
         let keyspaces = world.observed.keyspaces.values();

@@ -90,3 +90,10 @@ fn the_only_copies_in_one_zone_are_a_risk_unless_the_settings_ask_for_that() {
     world.seen(7).lag.insert(4, 0);
     assert_eq!(texts(&world), [""; 0]);
 }
+
+#[test]
+fn an_upgrade_brings_no_new_risk_to_a_home_that_has_all_copies() {
+    let mut world = World::new("a: 1 2 3, b: 4, c: 5");
+    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    assert_eq!(risks(&world.observed), []);
+}

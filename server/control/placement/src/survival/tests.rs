@@ -6,7 +6,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
     Health, Home, Node, NodeId, PlacementSpec, Survive, choose_voters,
-    sketch::{World, millis, secs, set_round_trips},
+    sketch::{World, cluster, millis, secs, set_round_trips, spec},
     wanted_voters, what_if,
 };
 
@@ -61,6 +61,34 @@ fn an_operator_can_move_the_majority_and_forbid_the_copy() {
     world.seen(7).spec.home = Home::Auto;
     world.seen(7).spec.zones = vec!["a".into()];
     assert_eq!(settled(&mut world), "aaa");
+}
+
+#[test]
+fn a_home_with_all_copies_gives_one_away_when_another_zone_is_up() {
+    let mut world = World::new("a: 1 2 3, b: 4, c: 5");
+    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world.down(4);
+    world.down(5);
+    assert_eq!(settled(&mut world), "aaa");
+    world.health(4, Health::Healthy);
+    world.health(5, Health::Healthy);
+    assert_eq!(settled(&mut world), "aab");
+    world.seen(7).spec.zones = vec!["a".into()];
+    assert_eq!(settled(&mut world), "aaa");
+}
+
+#[test]
+fn an_even_number_of_voters_gives_up_the_vote_that_helps_least() {
+    for (nodes, wanted) in [
+        ("a: 1 2, b: 3 4, c: 5 6", "aabbc"),
+        ("a: 1 2 3, b: 4 5, c: 6", "aabbc"),
+        ("a: 1 2 3, b: 4 5 6", "aaabb"),
+        ("a: 1 2, b: 3, c: 4", "abc"),
+    ] {
+        let all = Vec::from_iter(cluster(nodes).nodes.into_keys());
+        let mut world = world(nodes, Home::Found("a".into()), &all);
+        assert_eq!(settled(&mut world), wanted, "{nodes}");
+    }
 }
 
 #[test]
@@ -157,6 +185,10 @@ fn random_world(rng: &mut StdRng) -> World {
     let mut spec = unstated(&world, Home::Auto);
     if rng.random() {
         spec.is_goal_stated = true;
+        let home = &world.observed.cluster.nodes[&1].zone;
+        if rng.random_bool(0.3) {
+            (spec.survive, spec.home) = (Survive::Node, Home::Zone(home.clone()));
+        }
         let choice = choose_voters(
             rng.random(),
             &spec,
@@ -177,6 +209,7 @@ fn disturb(world: &mut World, rng: &mut StdRng) {
     let nodes = Vec::from_iter(cluster.candidates().map(|(id, _)| *id));
     let node = nodes[rng.random_range(0..nodes.len())];
     let zone = cluster.nodes[&node].zone.clone();
+    let has_named_home = matches!(world.observed.keyspaces[&7].spec.home, Home::Zone(_));
     match rng.random_range(0..6) {
         0 => world.down(node),
         1 => nodes
@@ -189,7 +222,9 @@ fn disturb(world: &mut World, rng: &mut StdRng) {
             world.observed.cluster.excluded.insert(node);
             join(world, &zone);
         }
-        4 if cluster.can_lead(&zone) => world.seen(7).spec.home = Home::Found(zone),
+        4 if cluster.can_lead(&zone) && !has_named_home => {
+            world.seen(7).spec.home = Home::Found(zone)
+        }
         _ => world.memory = Default::default(),
     }
     let cluster = &world.observed.cluster;
@@ -221,6 +256,10 @@ fn run_checked(world: &mut World, seed: u64) {
         if let Some(zone) = larger_of_two(world) {
             before.remove(&Loss::ZoneWithQuorum(zone));
         }
+        // The operator has asked for the majority in a named home.
+        let home = &world.observed.keyspaces[&7].spec.home;
+        let is_home = |zone: &str| *home == Home::Zone(zone.to_owned());
+        before.retain(|loss| !matches!(loss, Loss::ZoneWithQuorum(zone) if is_home(zone)));
         let steps = world.take(world.now() + secs(4));
         let lost = Vec::from_iter(
             before
@@ -262,6 +301,7 @@ fn no_step_in_any_topology_gives_up_a_loss_that_the_keyspace_survived() {
             world.seen(7).voters,
             "seed {seed}"
         );
+        assert_eq!(world.seen(7).voters.len() % 2, 1, "seed {seed}");
         if world.observed.cluster.voting_zones().len() > 1 {
             let copies = BTreeSet::from(ZONES.map(Loss::ZoneWithCopy));
             assert!(survived(world).is_superset(&copies), "seed {seed}");
