@@ -61,7 +61,7 @@ async fn until_main_has(cluster: &mut Cluster, keys: &[&str]) {
     let orders = cluster.client(1).await.keyspace("orders").unwrap();
     for key in keys {
         let found = until_ok("the main site reads", async || orders.get(*key).await).await;
-        assert!(found.is_some(), "{key} is lost");
+        assert_eq!(found.kvs.len(), 1, "{key} is lost");
     }
 }
 
