@@ -56,7 +56,7 @@ async fn put(cluster: &Cluster, node: u64, key: &str) {
     .await;
 }
 
-async fn until_main_has(cluster: &mut Cluster, keys: &[&str]) {
+async fn until_main_has(cluster: &mut Cluster, keys: &[&'static str]) {
     MAIN.into_iter().for_each(|id| cluster.node_mut(id).start());
     let orders = cluster.client(1).await.keyspace("orders").unwrap();
     for key in keys {
