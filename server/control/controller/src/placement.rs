@@ -37,7 +37,7 @@ use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::CompactionRequest,
     peer,
-    v1::Keyspace,
+    v1::{Keyspace, KeyspaceSettings, StaleRights},
 };
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -182,7 +182,15 @@ fn may_decide(now: &KnownLeader, node: NodeId) -> bool {
 
 /// Returns whether the controller manages a keyspace. It ignores `default` until that has a record in the registry.
 pub(crate) fn is_placed(keyspace: &Keyspace) -> bool {
-    keyspace.mod_revision > 0
+    // The founders under the name `etcd` write a first record with this one choice, which asks for no placement.
+    let of_founders = KeyspaceSettings {
+        stale_rights: StaleRights::Serve.into(),
+        ..KeyspaceSettings::default()
+    };
+    let is_as_founded = keyspace.group_id == holdfast_keyspace::DEFAULT_GROUP
+        && keyspace.mod_revision == keyspace.create_revision
+        && keyspace.settings.as_ref() == Some(&of_founders);
+    keyspace.mod_revision > 0 && !is_as_founded
 }
 
 /// Returns the revision at which to compact the system keyspace, if a compaction is due.
@@ -430,6 +438,22 @@ impl Controller {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_choice_of_the_founders_does_not_start_the_placement_of_default() {
+        let mut default = Keyspace {
+            group_id: holdfast_keyspace::DEFAULT_GROUP,
+            create_revision: 2,
+            mod_revision: 2,
+            ..Keyspace::default()
+        };
+        assert!(is_placed(&default));
+        let settings = default.settings.get_or_insert_default();
+        settings.set_stale_rights(StaleRights::Serve);
+        assert!(!is_placed(&default));
+        default.mod_revision = 3;
+        assert!(is_placed(&default), "any later change starts it");
+    }
 
     #[test]
     fn the_last_leader_of_a_stopped_system_group_does_not_run_the_controller() {
