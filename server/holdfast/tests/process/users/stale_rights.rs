@@ -120,7 +120,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_home_serves_its_users_without_system() {
+    fn a_home_serves_its_users_without_system_also_after_a_restart() {
         run(async |rng| {
             let zone = |id: u64| if id <= 3 { "main" } else { "far" }.to_owned();
             let mut cluster = Cluster::new(rng, 5, |config| {
@@ -173,6 +173,12 @@ mod slow {
             }
             ann.put("a/old", "v").await.unwrap();
             assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+
+            cluster.kill_all();
+            (4..=5).for_each(|node| cluster.node_mut(node).start());
+            for node in [4, 5] {
+                use_orders(&cluster, node, "restarted").await;
+            }
         });
     }
 
