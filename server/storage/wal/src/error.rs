@@ -6,8 +6,8 @@ use holdfast_host::Cause;
 use thiserror::Error;
 
 /// Advice for the operator, appended to every error about a corrupt log.
-const REMEDY: &str = "nothing was changed; do not edit or delete single files. Check the disk, and keep this data \
-     directory: the cluster does not accept a new one or an older copy. Other voters continue without this node";
+const REMEDY: &str = "nothing was changed; do not edit or delete single files. Keep this data directory until \
+     the node has its data back from other nodes";
 
 /// An error from opening or verifying a log.
 #[derive(Debug, Error)]

@@ -64,7 +64,7 @@
 //! new sectors. Opening also rewrites and syncs the used part of the last segment, because the previous process may
 //! have died before or during its last sync.
 //!
-//! `format.rs` describes the byte layout.
+//! `format.rs` describes the byte layout. `salvage.rs` reads a corrupt log for a recovery of the cluster.
 
 mod dropped_groups;
 mod entry;
@@ -80,6 +80,7 @@ mod read;
 mod recovery;
 mod relocate;
 mod replay;
+mod salvage;
 mod segment;
 mod segment_scan;
 mod shared;
@@ -115,6 +116,7 @@ pub use recovery::Recovery;
 #[cfg(any(test, feature = "testing"))]
 pub use relocate::Held;
 pub use relocate::SegmentUse;
+pub use salvage::Salvage;
 #[cfg(feature = "testing")]
 pub use stepped::SteppedWriter;
 

@@ -122,6 +122,14 @@ pub(super) fn verify(dir: &Path) -> Result<Recovery, OpenError> {
     Ok(read(dir, &LogOptions::default(), files)?.report)
 }
 
+/// Returns the groups of the log `log_id` in `dir`, or none if the log would not open. Changes nothing.
+pub(super) fn intact_groups(dir: &Path, log_id: u64, files: Arc<dyn Files>) -> Vec<Arc<Group>> {
+    match read(dir, &LogOptions::default(), files) {
+        Ok(log) if log.report.log_id == log_id => log.groups.into_values().collect(),
+        _ => Vec::new(),
+    }
+}
+
 fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verified, OpenError> {
     let mut found = Vec::new();
     let (mut free, mut unfinished) = (Vec::new(), Vec::new());

@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod dropped;
+mod salvage;
 mod space;
 
 use std::io;
