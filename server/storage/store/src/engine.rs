@@ -203,12 +203,23 @@ pub trait OpenEngine: Send + Sync {
             error => error,
         })
     }
+
+    /// Opens as much as possible of a database that may be damaged, for reading. No file in `dir` changes.
+    ///
+    /// A read of a damaged record fails. It never returns an older version or other bytes instead.
+    fn open_damaged(&self, dir: &Path, scratch: &Path) -> Result<Box<dyn Engine>, EngineError> {
+        self.open_verified(dir, scratch, &mut |_, _| {})
+    }
 }
 
 /// A progress callback. Its arguments are the amount of work done and the total amount.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
-fn copy_dir(from: &Path, to: &Path, copied: &mut dyn FnMut(u64)) -> Result<(), EngineError> {
+pub(crate) fn copy_dir(
+    from: &Path,
+    to: &Path,
+    copied: &mut dyn FnMut(u64),
+) -> Result<(), EngineError> {
     std::fs::create_dir_all(to).map_err(|error| EngineError::io(to, error))?;
     for entry in std::fs::read_dir(from).map_err(|error| EngineError::io(from, error))? {
         let entry = entry.map_err(|error| EngineError::io(from, error))?;

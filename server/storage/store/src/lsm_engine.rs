@@ -148,6 +148,17 @@ impl OpenEngine for Lsm {
             Tree::read(dir, self)
         })?))
     }
+
+    fn open_damaged(&self, dir: &Path, scratch: &Path) -> Result<Box<dyn Engine>, EngineError> {
+        if list::has_pointer(dir)? {
+            // Each block has a checksum of its own, which a read verifies.
+            let read = || Tree::read_without(dir, self, EngineError::is_damage);
+            return Ok(Box::new(LsmEngine::open_with(dir, read)?));
+        }
+        // The checksum of the list is lost with the pointer. Its checksums of the tables must prove it.
+        list::point_to_newest(dir, scratch)?;
+        self.open_verified(scratch, scratch, &mut |_, _| {})
+    }
 }
 
 /// One open tree.

@@ -47,7 +47,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::directory::holds_database;
 use self::{database::Database, working_copy::Form};
-use crate::engine::{Batch, Engine, EngineError, OpenEngine, Prefix, Scan};
+use crate::engine::{self, Batch, Engine, EngineError, OpenEngine, Prefix, Scan};
 
 /// Opens sled databases with these options.
 #[derive(Clone, Debug)]
@@ -78,6 +78,22 @@ impl OpenEngine for Sled {
             .map_err(files::at(dir))?;
         let rewriter = Mutex::new(Some(rewriter));
         Ok(Box::new(SledEngine { database, rewriter }))
+    }
+
+    fn open_damaged(&self, dir: &Path, scratch: &Path) -> Result<Box<dyn Engine>, EngineError> {
+        let copy = scratch.join("with-journal");
+        match self.open_verified(dir, &copy, &mut |_, _| {}) {
+            Err(error) if error.is_damage() => files::remove(&copy)?,
+            opened => return opened,
+        }
+        // After a clean close, sled's own files have the same records. After a crash, the opening refuses them.
+        let copy = scratch.join("without-journal");
+        engine::copy_dir(dir, &copy, &mut |_| {})?;
+        let journal = copy.join(journal::JOURNAL);
+        if files::exists(&journal)? {
+            files::remove(&journal)?;
+        }
+        self.open(&copy)
     }
 }
 

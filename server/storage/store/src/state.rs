@@ -37,6 +37,7 @@ mod import;
 mod inspect;
 mod loader;
 mod recent;
+mod salvage;
 mod sample;
 mod shared;
 mod stall;
@@ -56,6 +57,8 @@ mod kill_tests;
 mod load_tests;
 #[cfg(test)]
 mod reopen_tests;
+#[cfg(test)]
+mod salvage_tests;
 #[cfg(test)]
 mod tests;
 
@@ -84,6 +87,7 @@ pub use self::health::StoreFailure;
 pub use self::inspect::{StoredState, engine_of, inspect};
 pub use self::loader::{Replacement, Staged};
 pub use self::recent::{NotRecent, Recent};
+pub use self::salvage::{rebuild, salvage};
 pub use self::view::View;
 
 /// The key under which a group's applied position is stored: the index as big-endian `u64`, then the caller's record.

@@ -31,6 +31,7 @@ pub(super) const LEVELS: usize = 7;
 const FORMAT: u8 = 4;
 /// The format of a list without tables of values, which lsm-tree and older programs read.
 const FORMAT_WITHOUT_VALUES: u8 = 3;
+const POINTER_BYTES: usize = 25;
 const VALUES: &str = "values";
 /// The release of lsm-tree that defines the file layout of the list of tables.
 const LAYOUT_OF: &str = "3.1.10";
@@ -102,7 +103,7 @@ pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
             Err(damaged(&current, "the file is missing"))
         };
     };
-    if pointer.len() != 25 || pointer[24] != 0 {
+    if pointer.len() != POINTER_BYTES || pointer.last() != Some(&0) {
         return Err(damaged(&current, "it does not name a list of tables"));
     }
     let mut pointer = &pointer[..];
@@ -191,17 +192,36 @@ pub(super) fn write(dir: &Path, number: u64, list: &List) -> Result<(), EngineEr
         write_file(&path, &bytes)?;
         let directory = File::open(dir)?;
         directory.sync_all()?;
-        let pointer = [
-            &number.to_le_bytes()[..],
-            &xxh3_128(&bytes).to_le_bytes(),
-            &[0],
-        ];
         let temporary = dir.join("current.new");
-        write_file(&temporary, &pointer.concat())?;
+        write_file(&temporary, &pointer_to(number, &bytes))?;
         fs::rename(temporary, dir.join(CURRENT))?;
         directory.sync_all()
     };
     write().map_err(|error| EngineError::io(&path, error))
+}
+
+fn pointer_to(number: u64, list: &[u8]) -> Vec<u8> {
+    let checksum = xxh3_128(list).to_le_bytes();
+    [&number.to_le_bytes()[..], &checksum, &[0]].concat()
+}
+
+/// Returns false if the file `current` is missing, cut short or all zeros.
+pub(super) fn has_pointer(dir: &Path) -> Result<bool, EngineError> {
+    let pointer = read_file(&dir.join(CURRENT))?.unwrap_or_default();
+    Ok(pointer.len() == POINTER_BYTES && pointer.iter().any(|&byte| byte != 0))
+}
+
+/// Makes the empty directory `view` a tree with the newest list in `dir`, and a link to its tables.
+pub(super) fn point_to_newest(dir: &Path, view: &Path) -> Result<(), EngineError> {
+    let newest = numbered(dir, "v")?.into_iter().max().unwrap_or(0);
+    let list = read_file(&path(dir, newest))?;
+    let list = list.ok_or_else(|| damaged(dir, "there is no list of tables"))?;
+    let write = || {
+        fs::write(path(view, newest), &list)?;
+        fs::write(view.join(CURRENT), pointer_to(newest, &list))?;
+        std::os::unix::fs::symlink(fs::canonicalize(dir)?.join(TABLES), view.join(TABLES))
+    };
+    write().map_err(|error| EngineError::io(view, error))
 }
 
 fn encode(list: &List) -> io::Result<Vec<u8>> {

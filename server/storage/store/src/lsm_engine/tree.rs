@@ -81,6 +81,16 @@ impl Tree {
 
     /// Like [`Self::open`], but does not delete the unlisted files that a crash has left.
     pub(super) fn read(dir: &Path, options: &Lsm) -> Result<Self, EngineError> {
+        Self::read_without(dir, options, |_| false)
+    }
+
+    /// Like [`Self::read`], but leaves out a table of values that fails with an error that `is_tolerated`. A read of
+    /// one of its values then fails. A table of keys cannot be left out, because older versions would take its place.
+    pub(super) fn read_without(
+        dir: &Path,
+        options: &Lsm,
+        is_tolerated: fn(&EngineError) -> bool,
+    ) -> Result<Self, EngineError> {
         let (number, list) = match list::read(dir)? {
             Some(found) => found,
             None => {
@@ -130,6 +140,7 @@ impl Tree {
             list::check_archive(&list::table_path(dir, entry.table.id))?;
             tree.open_values(entry)
         });
+        let values = values.filter(|opened| !opened.as_ref().is_err_and(is_tolerated));
         levels.replace_values(&[], values.collect::<Result<Vec<_>, _>>()?);
         // The last process may have ended between the removal of a group and the survey that finds its values.
         tree.garbage.lock().is_survey_wanted = !levels.values.is_empty();

@@ -31,6 +31,7 @@ pub(super) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
 const DAMAGED: &str = "DAMAGED";
 const BUILDING: &str = "building";
+const BROKEN: &str = "broken-";
 
 /// An unusable database that was moved to another directory and replaced by an empty one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,11 +160,30 @@ impl Directory {
     ) -> Result<(Box<dyn Engine>, MovedAside), StateError> {
         // Until `CURRENT` is replaced, it names a database that no longer exists. So after a crash here, the next start
         // repeats this step and still reports that the state was lost.
-        let path = self.move_aside()?;
+        let path = self.move_aside(None)?;
         tracing::error!(path = %path.display(), %reason, "database unusable: moved aside, starting empty");
         let new = self.begin(opener)?;
         let engine = self.commit(new)?;
         Ok((engine, MovedAside { path, reason }))
+    }
+
+    /// Creates a database with the records that `fill` writes, and makes it current. Moves all others aside.
+    pub(super) fn replace(
+        dir: &Path,
+        opener: &dyn OpenEngine,
+        fill: impl FnOnce(&dyn Engine) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        let existing = Self::clean(dir)?;
+        // `CURRENT` may name a lost database. With that number, the unfinished one would be current after a crash.
+        let named = read(&dir.join(CURRENT))?.and_then(|text| Some(parse_current(&text)?.0));
+        let mut directory = Directory {
+            dir: dir.to_path_buf(),
+            next: existing.last().copied().max(named).unwrap_or(0) + 1,
+        };
+        let new = directory.begin(opener)?;
+        fill(&*new.engine)?;
+        directory.move_aside(Some(new.number))?;
+        directory.commit(new).map(drop)
     }
 
     /// Creates a database that becomes current with [`Directory::commit`]. After a crash before that, it is removed.
@@ -253,10 +273,10 @@ impl Directory {
         })
     }
 
-    fn move_aside(&self) -> Result<PathBuf, StateError> {
+    fn move_aside(&self, except: Option<u64>) -> Result<PathBuf, StateError> {
         let mut n = 1;
         let broken = loop {
-            let path = self.dir.join(format!("broken-{n}"));
+            let path = self.dir.join(format!("{BROKEN}{n}"));
             match fs::create_dir(&path) {
                 Ok(()) => break path,
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => n += 1,
@@ -271,7 +291,8 @@ impl Directory {
         }
         for entry in fs::read_dir(&self.dir).map_err(at(&self.dir))? {
             let name = entry.map_err(at(&self.dir))?.file_name();
-            if name.to_str().and_then(parse_database).is_some() {
+            let number = name.to_str().and_then(parse_database);
+            if number.is_some() && number != except {
                 let path = self.dir.join(&name);
                 fs::rename(&path, broken.join(&name)).map_err(at(&path))?;
             }
@@ -316,6 +337,31 @@ pub(super) fn current(dir: &Path) -> Result<Option<(PathBuf, String)>, StateErro
             Err(EngineError::Corrupt { path, reason }.into())
         }
     }
+}
+
+/// Returns the finished databases in `dir`, followed by those that were moved aside. Changes nothing.
+pub(super) fn all_databases(dir: &Path) -> Result<Vec<PathBuf>, StateError> {
+    let list = |dir: &Path, is_wanted: fn(&str) -> bool| -> Result<Vec<PathBuf>, StateError> {
+        let mut paths = Vec::new();
+        for entry in fs::read_dir(dir).map_err(at(dir))? {
+            let entry = entry.map_err(at(dir))?;
+            if entry.file_name().to_str().is_some_and(is_wanted) {
+                paths.push(entry.path());
+            }
+        }
+        paths.sort();
+        Ok(paths)
+    };
+    if !dir.try_exists().map_err(at(dir))? {
+        return Ok(Vec::new());
+    }
+    let is_database = |name: &str| parse_database(name).is_some();
+    let mut databases = list(dir, is_database)?;
+    databases.retain(|path| !path.with_extension(BUILDING).exists());
+    for broken in list(dir, |name| name.starts_with(BROKEN))? {
+        databases.extend(list(&broken, is_database)?);
+    }
+    Ok(databases)
 }
 
 /// Writes the `DAMAGED` file, which makes the next start move the database in `dir` aside.

@@ -33,9 +33,20 @@ const SLED: Sled = Sled {
 
 /// Returns an opener for one pass over a database of the engine with this name, or `None` if the name is unknown.
 pub(super) fn opener(engine: &str) -> Option<Arc<dyn OpenEngine>> {
-    let lsm = Lsm::new(limits::IMPORT_CACHE_BYTES, limits::IMPORT_OPEN_TABLES_MAX);
-    let openers: [Arc<dyn OpenEngine>; 2] = [Arc::new(SLED), Arc::new(lsm)];
+    let openers: [Arc<dyn OpenEngine>; 2] = [Arc::new(SLED), Arc::new(lsm())];
     openers.into_iter().find(|opener| opener.name() == engine)
+}
+
+/// Like [`opener`], for the engine whose files are in `database`.
+pub(super) fn opener_of(database: &Path) -> Result<Arc<dyn OpenEngine>, EngineError> {
+    if sled_engine::holds_database(database)? {
+        return Ok(Arc::new(SLED));
+    }
+    Ok(Arc::new(lsm()))
+}
+
+fn lsm() -> Lsm {
+    Lsm::new(limits::IMPORT_CACHE_BYTES, limits::IMPORT_OPEN_TABLES_MAX)
 }
 
 /// Copies every record of `source` to `target`, and adds `prefix` to each key.
@@ -44,12 +55,23 @@ pub(super) fn copy(
     target: &dyn Engine,
     prefix: &[u8],
 ) -> Result<(), StateError> {
+    copy_range(source, &[], generation::END_OF_ALL, target, prefix)
+}
+
+/// Like [`copy`], for the keys from `start` up to `end`.
+pub(super) fn copy_range(
+    source: &dyn Engine,
+    start: &[u8],
+    end: &[u8],
+    target: &dyn Engine,
+    prefix: &[u8],
+) -> Result<(), StateError> {
     let began = Instant::now();
     let mut last_report = began;
     let (mut records, mut bytes) = (0u64, 0u64);
     let mut pending = Batch::new();
     let mut pending_bytes = 0;
-    for record in source.scan(&[], generation::END_OF_ALL) {
+    for record in source.scan(start, end) {
         let (key, value) = record?;
         pending_bytes += (prefix.len() + key.len() + value.len()) as u64;
         pending.push(([prefix, &key].concat().into(), Some(value)));

@@ -12,8 +12,9 @@ use crate::engine::{Engine, EngineError, OpenEngine, Progress};
 
 /// The state of one group as it is on disk.
 pub struct StoredState {
-    engine: Arc<dyn Engine>,
-    prefix: Prefix,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) prefix: Prefix,
+    pub(super) generation: u32,
     /// The index of the last entry whose effect is on disk. Later entries are in the log.
     pub applied_index: u64,
     /// The record that the consensus layer stored with the applied index.
@@ -49,17 +50,27 @@ pub fn inspect(
     catalogue::read_format(&path, &*engine)?;
     let mut states = BTreeMap::new();
     for (group, generation) in database::read(&path, &*engine)?.groups() {
-        let prefix = Prefix::new(group, generation);
-        let mark = engine.get(&prefix.key(MARK_KEY))?.and_then(Mark::decode);
-        let state = StoredState {
-            engine: engine.clone(),
-            prefix,
-            applied_index: mark.as_ref().map_or(0, |mark| mark.index),
-            applied_record: mark.map(|mark| mark.record),
-        };
-        states.insert(group, state);
+        states.insert(group, StoredState::read(&engine, group, generation)?);
     }
     Ok(states)
+}
+
+impl StoredState {
+    pub(super) fn read(
+        engine: &Arc<dyn Engine>,
+        group: u64,
+        generation: u32,
+    ) -> Result<Self, EngineError> {
+        let prefix = Prefix::new(group, generation);
+        let mark = engine.get(&prefix.key(MARK_KEY))?.and_then(Mark::decode);
+        Ok(Self {
+            engine: engine.clone(),
+            prefix,
+            generation,
+            applied_index: mark.as_ref().map_or(0, |mark| mark.index),
+            applied_record: mark.map(|mark| mark.record),
+        })
+    }
 }
 
 impl Reader for StoredState {
