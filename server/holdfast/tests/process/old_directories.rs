@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
-use holdfast_client::Client;
+use holdfast_client::{Client, proto::v1::SurvivalGoal};
 use holdfast_server::config::EngineName;
 
 use crate::harness::{Cluster, run};
@@ -60,15 +60,34 @@ fn opens_whole(version: &str, keyspaces: &[&str]) {
     opens_whole_with(version, keyspaces, 0, EngineName::LsmTree);
 }
 
+fn unpack(cluster: &Cluster, version: &str, names: &[&str]) {
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/testdata/{version}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive).args(names);
+    assert!(tar.current_dir(cluster.dir()).status().unwrap().success());
+}
+
+/// Checks the user and the keyspace `regional`, which the recordings have from da974d25 on.
+async fn assert_user_and_home(cluster: &Cluster) {
+    let client = cluster.client(1).await;
+    assert_eq!(client.user_get("ann").await.unwrap(), ["reader"]);
+    let (described, _) = client.describe_keyspace("regional").await.unwrap();
+    let settings = described.settings.unwrap();
+    assert_eq!(settings.home, "zone-a");
+    assert_eq!(settings.survive(), SurvivalGoal::Node);
+    // That version has promised a bound for the age of rights.
+    assert!(!settings.serves_stale_rights());
+    let regional = client.keyspace("regional").unwrap();
+    assert_eq!(regional.get("kept").await.unwrap().kvs[0].value, "value");
+}
+
 fn opens_whole_with(version: &str, keyspaces: &[&str], padding: usize, engine: EngineName) {
     run(async |rng| {
         let mut cluster = Cluster::down(rng, |config| config.storage.engine = engine);
-        cluster.groups = 1 + keyspaces.len();
-        let archive =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/testdata/{version}.tar.gz"));
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(archive).current_dir(cluster.dir());
-        assert!(tar.status().unwrap().success());
+        unpack(&cluster, version, &[]);
+        let has_user_and_home = version.starts_with("da974d25");
+        cluster.groups = 1 + keyspaces.len() + usize::from(has_user_and_home);
         // The second start reads what this version has written on top of the old files.
         for start in 0..2 {
             cluster.start_all_and_wait().await;
@@ -78,6 +97,9 @@ fn opens_whole_with(version: &str, keyspaces: &[&str], padding: usize, engine: E
                 writes.extend(vec![(long_key(), Some("new".into())); start]);
                 assert_past_revisions(&client, &writes).await;
                 client.put(long_key(), "new").await.unwrap();
+            }
+            if has_user_and_home {
+                assert_user_and_home(&cluster).await;
             }
             // The other nodes keep their old files, so the hashes compare both forms.
             let client = cluster.client(1).await;
@@ -103,6 +125,7 @@ fn a_directory_of_d88dfa2_opens_whole() {
 
 mod slow {
     use super::*;
+    use crate::rolling::holdfastctl;
 
     #[test]
     #[ignore = "slow"]
@@ -181,6 +204,36 @@ mod slow {
             100_000,
             EngineName::Sled,
         );
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_da974d25_opens_whole() {
+        opens_whole_with("da974d25", &["default", "orders"], 600, EngineName::LsmTree);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_da974d25_opens_whole_with_sled() {
+        opens_whole_with(
+            "da974d25-sled",
+            &["default", "orders"],
+            5_000,
+            EngineName::Sled,
+        );
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_snapshot_of_da974d25_brings_its_user_and_its_home() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            unpack(&cluster, "da974d25", &["all.backup"]);
+            let mut restore = holdfastctl(&cluster, "snapshot restore all.backup");
+            let output = restore.current_dir(cluster.dir()).output().await.unwrap();
+            assert!(output.status.success(), "{output:?}");
+            assert_user_and_home(&cluster).await;
+        });
     }
 
     /// The roster in this recording has the old ports, so the test also changes the address of every node.

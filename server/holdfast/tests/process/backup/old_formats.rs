@@ -59,6 +59,14 @@ const OF_0_2_0: Recording = Recording {
     has_manifest: true,
 };
 
+const DA974D25: Recording = Recording {
+    file: "da974d25-backups.tar.gz",
+    plain_at: 9_499_069_649_370,
+    encrypted_at: 9_499_068_204_833,
+    has_users_in_backups: true,
+    has_manifest: true,
+};
+
 fn unpack(cluster: &Cluster, recording: &Recording, names: &[&str]) {
     let testdata = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata");
     let mut tar = Command::new("tar");
@@ -216,6 +224,11 @@ fn a_directory_of_0_2_0_keeps_its_users_and_its_archive() {
     directory_opens_whole(&OF_0_2_0);
 }
 
+#[test]
+fn a_directory_of_da974d25_keeps_its_users_and_its_archive() {
+    directory_opens_whole(&DA974D25);
+}
+
 fn directory_opens_whole(recording: &Recording) {
     let plain_at = recording.plain_at;
     run(async |rng| {
@@ -261,6 +274,13 @@ mod slow {
     fn the_snapshots_and_archives_of_0_2_0_are_restored_in_both_ways() {
         backups_are_restored_whole(&OF_0_2_0);
         backups_start_a_cluster(&OF_0_2_0);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_da974d25_are_restored_in_both_ways() {
+        backups_are_restored_whole(&DA974D25);
+        backups_start_a_cluster(&DA974D25);
     }
 
     #[test]
