@@ -189,7 +189,8 @@ fn start(source: &Source, check: bool) -> ExitCode {
         }
         Err(error) => {
             let cause = cause(&error);
-            tracing::error!("the node stops: {}{}", chain(&error), cause.remedy());
+            let (remedy, last_resort) = (cause.remedy(), recover::advice(cause));
+            tracing::error!("the node stops: {}{remedy}{last_resort}", chain(&error));
             if matches!(error.downcast_ref(), Some(StartError::Tls(_))) {
                 ExitCode::from(EXIT_REFUSED)
             } else {

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use holdfast_recovery::{Absent, Access, Loss, Plan};
-use holdfast_server::{ForceMarker, config::Config};
+use holdfast_server::{ForceMarker, config::Config, exit::Cause};
 
 const CONFIRMATION: &str = "accept the loss";
 
@@ -17,6 +17,8 @@ const CONFIRMATION: &str = "accept the loss";
 /// Stop every surviving node, and give all their data directories. The command says what each keyspace may lose, asks
 /// for a confirmation, and gives the cluster a new id. Then start the survivors as before. Nodes that are not given
 /// here can return only without their data.
+///
+/// From a damaged directory, it takes the newest state that the checksums prove whole, and keeps the damaged files.
 ///
 /// If the lost nodes can come back with their data, start them instead: that loses nothing.
 #[derive(Debug, clap::Args)]
@@ -64,6 +66,16 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the advice to append to the message of a node that exits.
+pub fn advice(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Disk => {
+            ". If a file is damaged and no other node has the data, run `holdfast recover`"
+        }
+        Cause::NoSpace | Cause::Other => "",
+    }
+}
+
 /// Recovers the cluster from this node alone, if its last start has found no quorum.
 pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
     let marker = ForceMarker::of(&config.node.data_dir);
@@ -81,6 +93,11 @@ pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
     if let Some(note) = note_on_features(&plan) {
         tracing::warn!("{note}");
     }
+    if let Some(access) = &plan.outdated_access {
+        let mut text = Vec::new();
+        describe_access(&mut text, access)?;
+        tracing::warn!("{}", String::from_utf8_lossy(&text).trim_end());
+    }
     let removed = plan.lost_members.join(", ");
     let unfinished = "the recovery is unfinished; start with --force-new-cluster again";
     let cluster_id = plan.run().await.context(unfinished)?;
@@ -94,6 +111,10 @@ pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
 
 async fn plan_alone(dir: &Path) -> anyhow::Result<Plan> {
     let plan = Plan::make(&[dir.to_owned()], Absent::AreRemoved, |_| {}).await?;
+    if !plan.damage.is_empty() {
+        let damage = plan.damage.join("; ");
+        bail!("{damage}. Use another member, or accept the loss with `holdfast recover`");
+    }
     // In etcd, each member has all keys. So the flag is no consent to the loss of a whole keyspace.
     if let Some(lost) = plan.outcomes.iter().find(|it| it.loss == Loss::Everything) {
         bail!(
@@ -106,6 +127,15 @@ async fn plan_alone(dir: &Path) -> anyhow::Result<Plan> {
 
 fn describe(plan: &Plan) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
+    if !plan.damage.is_empty() {
+        writeln!(
+            out,
+            "Files are damaged. The recovery keeps them, and uses only what matches its checksums:"
+        )?;
+    }
+    for damage in &plan.damage {
+        writeln!(out, "  {damage}")?;
+    }
     let lost = if plan.lost_members.is_empty() {
         "none".to_owned()
     } else {

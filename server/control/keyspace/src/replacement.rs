@@ -80,7 +80,7 @@ pub(crate) fn confined_copies(contents: &Contents, altered: &Keyspace) -> Vec<Ke
 }
 
 /// Converts a keyspace's record into the assignment that a node needs to run its group.
-pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
+pub fn assignment(keyspace: &Keyspace) -> Assignment {
     Assignment {
         id: keyspace.group_id,
         keyspace: keyspace.name.clone(),

@@ -23,7 +23,7 @@ pub(crate) struct Candidate {
     pub committed: u64,
     /// Each set of voters that may have committed entries which this replica lacks.
     pub voters: Vec<Voters>,
-    /// False if peers have refused the data directory. It may then lack what its member has acknowledged.
+    /// False if peers have refused the data directory, or if damage may hide entries. It may then lack what its member has acknowledged.
     pub is_trusted: bool,
 }
 

@@ -17,11 +17,21 @@ pub enum RecoveryError {
     /// The member id of a data directory is no longer part of the cluster.
     #[error("{0} belongs to a member that was removed or replaced; leave it out")]
     NoMember(PathBuf),
-    /// No survivor has a usable replica of `system`, which lists the keyspaces.
+    /// No survivor has a usable replica of `system`, which lists the keyspaces and the users. The value is the damage.
     #[error(
-        "no survivor has a usable replica of `system`; restore a backup into a new cluster instead"
+        "{}no survivor has a usable replica of `system`; restore a backup into a new cluster instead",
+        .0.iter().flat_map(|damage| [damage.as_str(), "; "]).collect::<String>()
     )]
-    NoRegistry,
+    NoRegistry(Vec<String>),
+    /// No file shows that a directory belongs to the same cluster as the others.
+    #[error("{0} has lost its identity.json; leave it out, or recover from it alone")]
+    Unidentified(PathBuf),
+    /// The members are neither in `identity.json` nor in `system`.
+    #[error(
+        "{0} has lost its identity.json, and no other file lists the members; put that file back, or restore a backup \
+         into a new cluster"
+    )]
+    NoRoster(PathBuf),
     /// The records of the system keyspace cannot be read or changed.
     #[error("the system keyspace: {0}")]
     Registry(String),

@@ -6,20 +6,24 @@
 //!              new cluster id ─▶ the best replica becomes the only voter ─▶ the others will copy its state
 //! ```
 //!
-//! - A keyspace whose survivors are a quorum loses nothing, and its logs are not changed.
+//! - A keyspace whose survivors are a quorum loses nothing. Its logs are not changed, unless a survivor is damaged.
 //! - Any other keyspace keeps the longest log. Its revision jumps far above the revisions that may be lost, so no
 //!   revision is used twice, and watchers get a compaction error.
 //! - The group `system` is always reduced to one voter, because the recovery's records must be appended to its log.
 //! - `choice.rs` decides which log is kept, and which survivors may lead.
+//! - A damaged survivor counts with the newest state that its checksums prove (`usable_data.rs`). It may have forgotten
+//!   a vote or an entry, so every group is then reduced to one voter. Its files are kept (`damaged_files.rs`).
 //! - Planning changes no file. An interrupted recovery is safe to repeat.
 
 mod choice;
+mod damaged_files;
 mod error;
 mod leases;
 mod new_members;
 mod registry;
 mod replay;
 mod survivor;
+mod usable_data;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,11 +37,11 @@ use holdfast_consensus::raft::{
 use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP, revisions::Clock};
 use holdfast_proto::{
     command::{Command, Restore, Settings, command::Op},
-    v1::{Member, Roster},
+    v1::{Keyspace, Member, Roster},
 };
 use holdfast_wal::LogPos;
 
-use self::{choice::Candidate, replay::Replay, survivor::Survivor};
+use self::{choice::Candidate, registry::Records, replay::Replay, survivor::Survivor};
 pub use self::{
     error::RecoveryError,
     new_members::{Recovered, recovered},
@@ -64,7 +68,11 @@ pub enum Absent {
 pub struct Plan {
     survivors: Vec<Survivor>,
     takeovers: Vec<Takeover>,
+    /// The groups of the keyspaces that are lost.
+    abandoned: Vec<GroupId>,
     roster: Roster,
+    /// What is wrong with the survivors' files, in words for the operator.
+    pub damage: Vec<String>,
     /// The id of the cluster before the recovery.
     pub former_cluster_id: u64,
     /// The names of the members that are not among the survivors.
@@ -110,7 +118,7 @@ async fn best_replica<'a>(
             last: replica.last,
             committed: replica.committed,
             voters: replica.voters.clone(),
-            is_trusted: !survivor.node.was_refused,
+            is_trusted: survivor.is_trusted(group),
         });
         replicas.insert(survivor.node.node_id, (survivor, replica));
     }
@@ -151,6 +159,84 @@ fn skip_to(revision: i64) -> Vec<Command> {
         .into()
 }
 
+fn damage_of(survivors: &[Survivor]) -> Vec<String> {
+    survivors.iter().flat_map(|it| it.damage.clone()).collect()
+}
+
+async fn best_of_system<'a>(
+    survivors: &'a [Survivor],
+    roster: &Roster,
+) -> Result<Best<'a>, RecoveryError> {
+    let best = best_replica(survivors, SYSTEM_GROUP, roster).await?;
+    best.ok_or_else(|| RecoveryError::NoRegistry(damage_of(survivors)))
+}
+
+/// Returns the newest records of `system`, and the members before the recovery.
+async fn read_system(survivors: &[Survivor]) -> Result<(Records<'_>, Roster), RecoveryError> {
+    // The roles are among the records, so they are not known yet. Any of the longest logs has the same records.
+    let system = best_of_system(survivors, &Roster::default()).await?;
+    let (replayed, _) = Replay::run(system.survivor, SYSTEM_GROUP, &system.replica)?;
+    let records = Records::new(replayed);
+    let contents = records.read(&[])?;
+    let recorded = contents.recorded_roster();
+    if recorded.is_none() && system.survivor.node.founding_ids.is_empty() {
+        return Err(RecoveryError::NoRoster(system.survivor.dir.clone()));
+    }
+    let former = new_members::former(survivors, recorded, &system.replica.nodes);
+    Ok((records, former))
+}
+
+/// Names the groups that a damaged `groups.json` has lost.
+async fn relist_groups(survivors: &mut [Survivor]) -> Result<(), RecoveryError> {
+    if survivors.iter().all(|it| it.unlisted().is_empty()) {
+        return Ok(());
+    }
+    let (records, former) = read_system(survivors).await?;
+    let registry = records.read(&former.founders)?;
+    drop(records);
+    let names = survivors.iter().flat_map(|it| it.node.keyspaces.clone());
+    let names = names.collect();
+    for survivor in survivors {
+        survivor.relist(&registry, &names);
+    }
+    Ok(())
+}
+
+/// Returns what a keyspace loses if it continues from `best`, and the commands that make that safe.
+fn continuation(
+    best: &Best<'_>,
+    keyspace: &Keyspace,
+    damage: &mut Vec<String>,
+) -> Result<(Loss, Vec<Command>), RecoveryError> {
+    if best.is_complete {
+        return Ok((Loss::Nothing, Vec::new()));
+    }
+    let (replayed, safe) = Replay::run(best.survivor, keyspace.group_id, &best.replica)?;
+    let kept = replayed.revisions().current;
+    if replayed.has_unfinished_deletion() {
+        damage.push(format!(
+            "Only a part of the large deletion at revision {} of {} is kept. Repeat that request",
+            kept + 1,
+            keyspace.name
+        ));
+    }
+    // A restore loads at revision 1. After a jump, the keyspace would serve a part of its keys.
+    let (loss, mut commands) = if kept == 1 && keyspace.restored_revision > 0 {
+        (Loss::UnfinishedRestore, Vec::new())
+    } else {
+        let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
+        let loss = Loss::After {
+            safe,
+            kept,
+            continues_at,
+        };
+        (loss, skip_to(continues_at))
+    };
+    let removals = leases::remove_checkpoints(&replayed.state).map_err(best.survivor.failed())?;
+    commands.extend(removals.into_iter().map(command));
+    Ok((loss, commands))
+}
+
 impl Plan {
     /// Plans a recovery from the data directories of all survivors. Calls `progress` before it reads each directory.
     pub async fn make(
@@ -161,20 +247,12 @@ impl Plan {
         let mut survivors = Vec::new();
         for dir in dirs {
             progress(dir);
-            survivors.push(Survivor::open(dir)?);
+            survivors.push(Survivor::open(dir).await?);
         }
         survivor::check_one_cluster(&survivors)?;
-        // The roles are among the records, so they are not known yet. Any of the longest logs has the same records.
-        let system = best_replica(&survivors, SYSTEM_GROUP, &Roster::default())
-            .await?
-            .ok_or(RecoveryError::NoRegistry)?;
-        let (records, _) = Replay::run(system.survivor, SYSTEM_GROUP, &system.replica)?;
-        let mut records = registry::Records::new(records);
-        let former = new_members::former(
-            &survivors,
-            records.read(&[])?.recorded_roster(),
-            &system.replica.nodes,
-        );
+        relist_groups(&mut survivors).await?;
+        let mut damage = damage_of(&survivors);
+        let (mut records, former) = read_system(&survivors).await?;
         let incarnations = survivor::incarnations(&survivors, &former)?;
         let cluster_id = rand::random_range(1..=u64::MAX);
         let Recovered {
@@ -185,32 +263,20 @@ impl Plan {
         if absent == Absent::AreRemoved {
             roster.members.retain(Member::has_started);
         }
-        let (mut takeovers, mut outcomes) = (Vec::new(), Vec::new());
+        let is_any_repaired = survivors.iter().any(Survivor::is_repaired);
+        let (mut takeovers, mut abandoned, mut outcomes) = (Vec::new(), Vec::new(), Vec::new());
         for mut keyspace in records.keyspaces(&former.founders, &survivors)? {
             let group = keyspace.group_id;
             let loss = match best_replica(&survivors, group, &roster).await? {
-                None => Loss::Everything,
-                Some(best) if best.is_complete => Loss::Nothing,
-                Some(Best {
-                    survivor, replica, ..
-                }) => {
-                    let (replayed, safe) = Replay::run(survivor, group, &replica)?;
-                    let (voter, kept) = (survivor.node.node_id, replayed.revisions().current);
-                    // A restore loads at revision 1. After a jump, the keyspace would serve a part of its keys.
-                    let (loss, mut commands) = if kept == 1 && keyspace.restored_revision > 0 {
-                        (Loss::UnfinishedRestore, Vec::new())
-                    } else {
-                        let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
-                        let loss = Loss::After {
-                            safe,
-                            kept,
-                            continues_at,
-                        };
-                        (loss, skip_to(continues_at))
-                    };
-                    let removals =
-                        leases::remove_checkpoints(&replayed.state).map_err(survivor.failed())?;
-                    commands.extend(removals.into_iter().map(command));
+                None => {
+                    records.abandon(&keyspace, &former.founders)?;
+                    abandoned.push(group);
+                    Loss::Everything
+                }
+                Some(best) if best.is_complete && !is_any_repaired => Loss::Nothing,
+                Some(best) => {
+                    let (loss, commands) = continuation(&best, &keyspace, &mut damage)?;
+                    let voter = best.survivor.node.node_id;
                     takeovers.push(Takeover {
                         group,
                         voter,
@@ -221,10 +287,10 @@ impl Plan {
                     keyspace.learners = holders(&survivors, group)
                         .filter(|id| *id != voter)
                         .collect();
+                    records.settle(&keyspace)?;
                     loss
                 }
             };
-            records.settle(&keyspace, loss, &former.founders)?;
             let zones = keyspace.settings.unwrap_or_default().zones;
             outcomes.push(Outcome {
                 keyspace: keyspace.name,
@@ -233,9 +299,7 @@ impl Plan {
                 loss,
             });
         }
-        let system = best_replica(&survivors, SYSTEM_GROUP, &roster)
-            .await?
-            .ok_or(RecoveryError::NoRegistry)?;
+        let system = best_of_system(&survivors, &roster).await?;
         let (loss, outdated_access) = if system.is_complete {
             (Loss::Nothing, None)
         } else {
@@ -256,7 +320,9 @@ impl Plan {
         Ok(Self {
             survivors,
             takeovers,
+            abandoned,
             roster,
+            damage,
             former_cluster_id: former.cluster_id,
             lost_members,
             promoted_members,
@@ -278,18 +344,25 @@ impl Plan {
         // cluster.
         let founding_id = self.roster.cluster_id;
         for survivor in &mut self.survivors {
+            survivor.keep_damaged_files()?;
             survivor
                 .node
                 .refound(&survivor.dir, founding_id, &former, &self.roster)
                 .map_err(survivor.failed())?;
-            survivor.use_real_log()?;
+            survivor.use_real_files()?;
         }
         for takeover in &self.takeovers {
             self.take_over(takeover).await?;
         }
-        self.survivors
-            .iter()
-            .for_each(|survivor| survivor.log.close());
+        for survivor in &self.survivors {
+            // A node would otherwise start such a group, and wait for its state or serve an empty one.
+            let dropped = survivor.log.dropped();
+            for &group in self.abandoned.iter().filter(|id| !dropped.contains(**id)) {
+                let dropping = survivor.log.drop_group(group);
+                dropping.await.map_err(survivor.failed())?;
+            }
+            survivor.finish()?;
+        }
         Ok(self.roster.cluster_id)
     }
 

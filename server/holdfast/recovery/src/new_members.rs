@@ -38,7 +38,8 @@ pub(crate) fn former(
             Roster {
                 cluster_id: survivors
                     .first()
-                    .map_or(0, |survivor| survivor.node.founding_ids[0]),
+                    .and_then(|survivor| survivor.node.founding_ids.first().copied())
+                    .unwrap_or(0),
                 members: members.collect(),
                 next_id: nodes.keys().last().map_or(1, |id| id + 1),
                 founders: nodes.keys().copied().collect(),

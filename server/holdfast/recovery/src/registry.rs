@@ -36,7 +36,7 @@ pub enum Loss {
     },
     /// The survivors have only a part of a restore, so the keyspace does not serve.
     UnfinishedRestore,
-    /// All data is lost, because no survivor has a replica.
+    /// All data is lost, because no survivor has a usable replica.
     Everything,
     /// The system keyspace may lack its latest records.
     LatestSettings,
@@ -60,7 +60,7 @@ impl fmt::Display for Loss {
             ),
             Self::Everything => write!(
                 f,
-                "everything is lost, and the keyspace is dropped: no survivor has a replica"
+                "everything is lost, and the keyspace is dropped: no survivor has a usable replica"
             ),
             Self::LatestSettings => {
                 write!(
@@ -171,7 +171,7 @@ impl<'a> Records<'a> {
         }
         for keyspace in newest.values() {
             if let Some(replaced) = contents.keyspaces.get(&keyspace.name) {
-                self.add(Op::Txn(self.read(founders)?.abandon_keyspace(replaced)))?;
+                self.abandon(replaced, founders)?;
             }
             // The initial voters (`founders`) matter only when a group is first created, and this group exists already.
             let keyspace = Keyspace {
@@ -183,20 +183,18 @@ impl<'a> Records<'a> {
         Ok(self.read(founders)?.keyspaces.into_values().collect())
     }
 
-    /// Records the new voters of a keyspace, or drops the keyspace if no replica has survived.
-    pub fn settle(
+    /// Records the new voters of a keyspace.
+    pub fn settle(&mut self, keyspace: &Keyspace) -> Result<(), RecoveryError> {
+        self.add(Op::Txn(Contents::default().recover_keyspace(keyspace)))
+    }
+
+    /// Drops a keyspace of which no replica has survived.
+    pub fn abandon(
         &mut self,
         keyspace: &Keyspace,
-        loss: Loss,
         founders: &[NodeId],
     ) -> Result<(), RecoveryError> {
-        match loss {
-            Loss::Everything => self.add(Op::Txn(self.read(founders)?.abandon_keyspace(keyspace))),
-            Loss::After { .. } | Loss::UnfinishedRestore => {
-                self.add(Op::Txn(Contents::default().recover_keyspace(keyspace)))
-            }
-            Loss::Nothing | Loss::LatestSettings => Ok(()),
-        }
+        self.add(Op::Txn(self.read(founders)?.abandon_keyspace(keyspace)))
     }
 
     /// Adds the roster and the events of the recovery. Returns all commands.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, ops::Bound};
 
 use bytes::Bytes;
 use holdfast_consensus::raft::{GroupId, offline::Replica};
-use holdfast_mvcc::{Limits, Reader, Revisions, StateMachine};
+use holdfast_mvcc::{Limits, PastRevisions, Reader, Revisions, StateMachine};
 use holdfast_proto::command::Command;
 use holdfast_store::{engine::EngineError, state::StoredState};
 
@@ -107,6 +107,13 @@ impl<'a> Replay<'a> {
             .writes
             .extend(writes.map(|write| (write.key, write.value)));
         Ok(())
+    }
+
+    /// Returns whether the state has records of the next revision. Only a large deletion writes them so early.
+    pub fn has_unfinished_deletion(&self) -> bool {
+        let next = self.revisions().current + 1;
+        let revision = PastRevisions::new(next, next);
+        revision.changes(&self.state).next().is_some()
     }
 
     pub fn revisions(&self) -> Revisions {

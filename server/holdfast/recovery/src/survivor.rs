@@ -1,29 +1,35 @@
 //! The data directory of one stopped node. Planning uses a copy of the log, so that it changes no file.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    fs, io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use holdfast_consensus::raft::{GroupId, NodeId, offline::Replica};
+use holdfast_keyspace::{Assignment, Contents, replacement::assignment};
 use holdfast_proto::v1::Roster;
 use holdfast_server::StoppedNode;
-use holdfast_store::state::{StoredState, inspect};
-use holdfast_wal::{GroupLog, Log, LogOptions, files::DiskFiles};
+use holdfast_store::state::{self, StoredState};
+use holdfast_wal::{GroupLog, Log};
 use tempfile::TempDir;
 
-use crate::error::RecoveryError;
+use crate::{
+    damaged_files,
+    error::RecoveryError,
+    usable_data::{Repair, UsableData, open_log},
+};
 
 pub(crate) struct Survivor {
     pub dir: PathBuf,
     pub node: StoppedNode,
     pub log: Log,
     pub states: BTreeMap<GroupId, StoredState>,
+    /// What is wrong with the node's files, in words for the operator.
+    pub damage: Vec<String>,
+    repair: Option<Repair>,
     /// Declared last, so that it is dropped after the log and the states, which may use files in it.
-    _scratch: TempDir,
+    scratch: TempDir,
 }
 
 fn failed<E: Display>(dir: &Path) -> impl Fn(E) -> RecoveryError + use<E> {
@@ -31,46 +37,117 @@ fn failed<E: Display>(dir: &Path) -> impl Fn(E) -> RecoveryError + use<E> {
     move |error| RecoveryError::Directory(dir.clone(), error.to_string())
 }
 
-fn open_log(dir: &Path) -> Result<Log, RecoveryError> {
-    let (log, _) =
-        Log::open(dir, LogOptions::default(), Arc::new(DiskFiles)).map_err(failed(dir))?;
-    Ok(log)
-}
-
-fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            fs::copy(entry.path(), to.join(entry.file_name()))?;
-        }
-    }
-    Ok(())
-}
-
 impl Survivor {
-    /// Locks and verifies a data directory, and opens a copy of its log.
-    pub fn open(dir: &Path) -> Result<Self, RecoveryError> {
-        let node = StoppedNode::open(dir).map_err(failed(dir))?;
-        node.verify_log(dir).map_err(failed(dir))?;
+    /// Locks and verifies a data directory, and opens a copy of what is usable of its log.
+    pub async fn open(dir: &Path) -> Result<Self, RecoveryError> {
+        let mut node = StoppedNode::open_damaged(dir).map_err(failed(dir))?;
         let scratch = tempfile::tempdir().map_err(failed(&std::env::temp_dir()))?;
-        let (log, state) = (scratch.path().join("log"), scratch.path().join("state"));
-        // Opening a log repairs its tail, and a dry run must change nothing.
-        copy_files(&dir.join("log"), &log)
-            .and_then(|()| fs::create_dir(&state))
-            .map_err(failed(scratch.path()))?;
-        let states = inspect(&dir.join("state"), &state, &mut |_, _| {}).map_err(failed(dir))?;
+        let data = UsableData::read(&mut node, dir, scratch.path()).await;
+        let UsableData {
+            log,
+            states,
+            mut damage,
+            repair,
+        } = data.map_err(failed(dir))?;
+        for file in &node.damaged {
+            damage.push(format!("{} is damaged: {}", file.path.display(), file.why));
+        }
+        if node.founding_ids.is_empty() {
+            damage.push(
+                "The lost nodes cannot recognize the recovered cluster. Start them only with empty data directories"
+                    .to_owned(),
+            );
+        }
         Ok(Self {
             dir: dir.to_owned(),
             node,
-            log: open_log(&log)?,
+            log,
             states,
-            _scratch: scratch,
+            damage,
+            repair,
+            scratch,
         })
     }
 
-    pub fn use_real_log(&mut self) -> Result<(), RecoveryError> {
-        self.log = open_log(&self.dir.join("log"))?;
+    /// Returns whether the recovery replaces the node's log. The node may then have forgotten a vote or an entry.
+    pub fn is_repaired(&self) -> bool {
+        self.repair.is_some()
+    }
+
+    /// Returns whether the node has all entries of a group that it has acknowledged, as far as any file shows.
+    pub fn is_trusted(&self, group: GroupId) -> bool {
+        let is_whole = |repair: &Repair| repair.whole.contains(&group);
+        !self.node.was_refused && self.repair.as_ref().is_none_or(is_whole)
+    }
+
+    /// Returns the groups of which the node has data, although `groups.json` does not list them.
+    pub fn unlisted(&self) -> BTreeSet<GroupId> {
+        let dropped = self.log.dropped();
+        let is_known = |id: &GroupId| {
+            self.node.keyspaces.contains_key(id) || self.node.has_left(*id) || dropped.contains(*id)
+        };
+        let with_data = self.log.groups().into_iter();
+        let with_data = with_data.chain(self.states.keys().copied());
+        with_data.filter(|id| !is_known(id)).collect()
+    }
+
+    /// Lists those groups again. `names` has what other survivors know of groups that are newer than `registry`.
+    pub fn relist(&mut self, registry: &Contents, names: &BTreeMap<GroupId, String>) {
+        let unlisted = self.unlisted();
+        if unlisted.is_empty() {
+            return;
+        }
+        let file = self.dir.join("groups.json");
+        let file = file.display();
+        let damage = format!("{file} lacks the groups {unlisted:?}; they are listed again");
+        self.damage.push(damage);
+        for id in unlisted {
+            match registry.keyspaces.values().find(|it| it.group_id == id) {
+                Some(keyspace) => self.node.assign(assignment(keyspace)),
+                // The keyspace was dropped.
+                None if id < registry.next_group() => self.node.leave(id),
+                None => self.node.assign(Assignment {
+                    id,
+                    keyspace: (names.get(&id).cloned())
+                        .unwrap_or_else(|| format!("recovered-{id}")),
+                    voters: Vec::new(),
+                    restored_revision: 0,
+                    is_kept: false,
+                }),
+            }
+        }
+    }
+
+    /// Keeps the damaged files. This must be the first change of the directory.
+    pub fn keep_damaged_files(&self) -> Result<(), RecoveryError> {
+        if self.is_repaired() {
+            damaged_files::keep_log(&self.dir).map_err(self.failed())?;
+        }
+        let mut files = self.node.damaged.iter();
+        let kept = files.try_for_each(|file| damaged_files::keep_file(&file.path));
+        kept.map_err(self.failed())
+    }
+
+    /// Puts the usable data in the place of damaged files, and opens the node's own log instead of the copy.
+    pub fn use_real_files(&mut self) -> Result<(), RecoveryError> {
+        self.log.close();
+        if let Some(repair) = &self.repair {
+            if repair.replaces_database {
+                state::rebuild(&self.dir.join("state"), &self.states).map_err(self.failed())?;
+            }
+            let usable = self.scratch.path().join("log");
+            damaged_files::replace_log(&self.dir, &usable).map_err(self.failed())?;
+        }
+        self.log = open_log(&self.dir.join("log")).map_err(self.failed())?;
+        Ok(())
+    }
+
+    /// Closes the log, and lets the node start.
+    pub fn finish(&self) -> Result<(), RecoveryError> {
+        self.log.close();
+        if self.is_repaired() {
+            damaged_files::finish(&self.dir).map_err(self.failed())?;
+        }
         Ok(())
     }
 
@@ -124,6 +201,11 @@ pub(crate) fn incarnations(
 
 /// Fails if the directories belong to different clusters, or if two belong to the same member.
 pub(crate) fn check_one_cluster(survivors: &[Survivor]) -> Result<(), RecoveryError> {
+    if let Some(unknown) = survivors.iter().find(|it| it.node.founding_ids.is_empty())
+        && survivors.len() > 1
+    {
+        return Err(RecoveryError::Unidentified(unknown.dir.clone()));
+    }
     for (at, one) in survivors.iter().enumerate() {
         for other in &survivors[..at] {
             let (a, b) = (&one.node, &other.node);

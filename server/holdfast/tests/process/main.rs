@@ -43,6 +43,7 @@ mod joining;
 mod keyspace_limits;
 mod keyspaces;
 mod large_reads;
+mod last_survivor;
 mod leases;
 mod listings;
 mod locks;

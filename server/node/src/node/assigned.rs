@@ -94,6 +94,26 @@ impl Assigned {
         })
     }
 
+    /// Returns a list without groups, whatever the file holds.
+    pub(super) fn empty(dir: &Path) -> Self {
+        Self {
+            dir: dir.to_path_buf(),
+            groups: BTreeMap::new(),
+            left: BTreeSet::new(),
+        }
+    }
+
+    /// Replaces `groups.json`, which may be damaged. Blocks on I/O.
+    pub(super) fn write(
+        dir: &Path,
+        groups: &[Assignment],
+        left: &BTreeSet<GroupId>,
+    ) -> Result<(), IdentityError> {
+        let listed = listed(groups);
+        let lines = Vec::from_iter(listed.values().map(|it| it.line.as_str()));
+        write_json_text(dir, FILE, &text(&lines, left))
+    }
+
     pub(super) fn groups(&self) -> impl Iterator<Item = &Assignment> {
         self.groups.values().map(|it| &it.group)
     }

@@ -108,7 +108,7 @@ pub(super) enum RunError {
     Raft(#[from] RaftStartError),
     #[error(
         "the state of group {group} is lost, its log begins after index {purged}, and there is no \
-         peer to fetch the state from; put a copy of the directory state/ back"
+         peer to fetch the state from; put a copy of the directory state/ back, or run `holdfast recover`"
     )]
     NothingToRestoreFrom { group: u64, purged: u64 },
     #[error(
@@ -121,9 +121,14 @@ pub(super) enum RunError {
     #[error("reading the vote and last log position of group {group}: {error}")]
     Vote { group: u64, error: std::io::Error },
     #[error(
-        "there is data of group {group}, but groups.json does not name it; put the file back as it was"
+        "there is data of group {group}, but groups.json does not name it; put the file back as it was. If no \
+         other node has the data, run `holdfast recover`"
     )]
     NotAssigned { group: u64 },
+    #[error(
+        "a recovery of this data directory was interrupted; repeat `holdfast recover` with the same directories"
+    )]
+    UnfinishedRecovery,
     #[error("starting a group panicked: {0}")]
     Panicked(String),
     /// The node must not vote or serve, although no operation has failed.
@@ -160,6 +165,7 @@ impl RunError {
             | Self::Vote { .. }
             | Self::Dropped(_)
             | Self::NotAssigned { .. }
+            | Self::UnfinishedRecovery
             | Self::Panicked(_)
             | Self::StaysOut(_) => Cause::Other,
             Self::Directory { source, .. } | Self::Leave { error: source, .. } => {

@@ -22,6 +22,7 @@ use super::{
     error::RunError,
     groups::{OpenState, Opened},
     lost_files,
+    stopped::StoppedNode,
 };
 use crate::limits;
 
@@ -44,6 +45,9 @@ impl Inner {
         let config = &self.context.config;
         let data = &self.context.data;
         let began = Instant::now();
+        if StoppedNode::log_in_recovery(data.path()).exists() {
+            return Err(RunError::UnfinishedRecovery);
+        }
         let log_dir = data.log_dir();
         let files = Arc::new(DiskFiles);
         let stored = Log::stored_id(&log_dir, &*files)?;

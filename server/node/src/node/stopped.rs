@@ -1,14 +1,21 @@
 //! Opens the data directory of a stopped node for a tool. It verifies the small files.
 
-use std::{collections::BTreeMap, fs::File, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::File,
+    path::{Path, PathBuf},
+};
 
 use holdfast_consensus::raft::GroupId;
-use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP};
+use holdfast_keyspace::{Assignment, SYSTEM, SYSTEM_GROUP};
 use holdfast_proto::v1::Roster;
 use holdfast_wal::{Log, Recovery};
 
 use super::{StartError, assigned::Assigned, refusals};
-use holdfast_identity::stopped;
+use holdfast_identity::{
+    Identity,
+    stopped::{self, DamagedFile},
+};
 
 /// The locked data directory of a stopped node. No node can start in it until this value is dropped.
 pub struct StoppedNode {
@@ -18,12 +25,19 @@ pub struct StoppedNode {
     pub keyspaces: BTreeMap<GroupId, String>,
     /// The random id of the directory.
     pub incarnation: u64,
-    /// The cluster's current founding id, followed by those from before each recovery.
+    /// The cluster's current founding id, followed by those from before each recovery. Empty if `identity.json` is
+    /// lost.
     pub founding_ids: Vec<u64>,
     /// The stored list of members, or `None` if the members come from the configuration.
     pub roster: Option<Roster>,
     /// A peer has found that the directory lacks data that the node had acknowledged.
     pub was_refused: bool,
+    /// The small files that [`Self::refound`] writes again, because they are damaged or missing.
+    pub damaged: Vec<DamagedFile>,
+    identity: Identity,
+    /// The contents of `groups.json`, with the groups that a recovery adds.
+    groups: Vec<Assignment>,
+    left: BTreeSet<GroupId>,
     _lock: Option<File>,
 }
 
@@ -31,17 +45,65 @@ impl StoppedNode {
     /// Locks the directory and verifies its identity files.
     pub fn open(path: &Path) -> Result<Self, StartError> {
         let (lock, identity) = stopped::open(path)?;
-        let assigned = Assigned::read(path)?;
-        let names = assigned.groups().map(|g| (g.id, g.keyspace.clone()));
+        Ok(Self::new(path, lock, identity, &Assigned::read(path)?))
+    }
+
+    /// Like [`Self::open`], but lists a damaged file in [`Self::damaged`] if a recovery can do without it.
+    pub fn open_damaged(path: &Path) -> Result<Self, StartError> {
+        let mut damaged = Vec::new();
+        let (lock, identity) = stopped::open_damaged(path, &mut damaged)?;
+        let assigned = stopped::unless_damaged(Assigned::read(path), &mut damaged)?;
+        let assigned = assigned.unwrap_or_else(|| Assigned::empty(path));
         Ok(Self {
+            damaged,
+            ..Self::new(path, lock, identity, &assigned)
+        })
+    }
+
+    fn new(path: &Path, lock: Option<File>, identity: Identity, assigned: &Assigned) -> Self {
+        let names = assigned.groups().map(|g| (g.id, g.keyspace.clone()));
+        let mut founding_ids =
+            [&[identity.founding_id], &identity.former_founding_ids[..]].concat();
+        founding_ids.retain(|id| *id != stopped::UNKNOWN_FOUNDING_ID);
+        Self {
             node_id: identity.node_id,
             keyspaces: names.chain([(SYSTEM_GROUP, SYSTEM.to_owned())]).collect(),
             incarnation: identity.incarnation,
-            founding_ids: [&[identity.founding_id], &identity.former_founding_ids[..]].concat(),
-            roster: identity.roster,
+            founding_ids,
+            roster: identity.roster.clone(),
             was_refused: refusals::exist(path),
+            damaged: Vec::new(),
+            identity,
+            groups: assigned.groups().cloned().collect(),
+            left: assigned.left().collect(),
             _lock: lock,
-        })
+        }
+    }
+
+    /// Returns where a recovery keeps a damaged log until it has finished. No node starts while that exists.
+    pub fn log_in_recovery(path: &Path) -> PathBuf {
+        path.join("log").join("recovering")
+    }
+
+    /// Returns the id of the node's log, if the directory records it.
+    pub fn log_id(&self) -> Option<u64> {
+        self.identity.log_id
+    }
+
+    /// Returns whether the node has left a group, and keeps only its vote.
+    pub fn has_left(&self, group: GroupId) -> bool {
+        self.left.contains(&group)
+    }
+
+    /// Lists a group that `groups.json` lacks. [`Self::refound`] writes the file.
+    pub fn assign(&mut self, group: Assignment) {
+        self.keyspaces.insert(group.id, group.keyspace.clone());
+        self.groups.push(group);
+    }
+
+    /// Like [`Self::assign`], for a group that the node must not run.
+    pub fn leave(&mut self, group: GroupId) {
+        self.left.insert(group);
     }
 
     /// Makes the node a member of a recovered cluster.
@@ -52,12 +114,9 @@ impl StoppedNode {
         former_founding_ids: &[u64],
         roster: &Roster,
     ) -> Result<(), StartError> {
-        Ok(stopped::refound(
-            path,
-            founding_id,
-            former_founding_ids,
-            roster,
-        )?)
+        let old = self.identity.clone();
+        stopped::refound(path, old, founding_id, former_founding_ids, roster)?;
+        Ok(Assigned::write(path, &self.groups, &self.left)?)
     }
 
     /// Verifies every record of the log, and that the log belongs to this node.
@@ -65,5 +124,16 @@ impl StoppedNode {
         let log = Log::verify(&path.join("log"))?;
         stopped::check_log(path, (!log.created).then_some(log.log_id))?;
         Ok(log)
+    }
+
+    /// Fails if the log is that of another node or start. Returns false if a damaged file leaves that open. `stored` is
+    /// the id in the log's segments, if they are intact.
+    pub fn check_owner_of_log(
+        &mut self,
+        path: &Path,
+        stored: Option<u64>,
+    ) -> Result<bool, StartError> {
+        let checked = stopped::check_owner(path, &self.identity, stored, &mut self.damaged);
+        Ok(checked?)
     }
 }

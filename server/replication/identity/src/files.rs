@@ -92,7 +92,8 @@ pub enum IdentityError {
     },
     /// The data directory has a log or a state, but no `identity.json`.
     #[error(
-        "data directory {path} holds data but no {IDENTITY}; restore that file, or choose another node.data_dir"
+        "data directory {path} holds data but no {IDENTITY}; restore that file, or choose another node.data_dir. \
+         If no other node has the data, run `holdfast recover`"
     )]
     Orphaned {
         /// The data directory.
@@ -104,6 +105,12 @@ pub enum IdentityError {
         /// The damaged file or directory.
         path: PathBuf,
         /// The parse error, or the check that failed.
+        why: String,
+    },
+    /// A recovery has found an intact log that does not belong to the directory.
+    #[error("{why}. Put the right log back. If it is lost, move log/ away and repeat the command")]
+    OtherLog {
+        /// The evidence.
         why: String,
     },
     /// The directory was written by a newer version.

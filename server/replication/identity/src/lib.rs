@@ -164,6 +164,10 @@ impl DataDir {
             identity.roster = None;
             identity.write(path)?;
         }
+        // A recovery that has replaced a damaged identity does not know the name. The next write records it.
+        if identity.cluster_name.is_empty() {
+            identity.cluster_name = cluster_name.to_string();
+        }
         if !cluster_name.is_empty() && identity.cluster_name != cluster_name {
             return Err(IdentityError::OtherCluster {
                 path: path.to_path_buf(),

@@ -12,7 +12,7 @@ use holdfast_consensus::raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::Boot,
+    boot::{Boot, Boots},
     files::{FORMAT, Identity, IdentityError, read_json, write_json},
 };
 
@@ -49,6 +49,18 @@ impl LogOwner {
             predecessor: identity.boots.current(),
         };
         write_json(log_dir, OWNER, &owner)
+    }
+
+    /// Returns what this file shows of the node's identity. The name of the cluster and its members are not known.
+    pub(super) fn identity(&self, founding_id: u64) -> Identity {
+        let boots = Boots::from_parts(self.boot.number, vec![self.boot.nonce]);
+        Identity {
+            incarnation: self.incarnation,
+            took_part: true,
+            log_id: Some(self.log_id),
+            boots: boots.unwrap_or_default(),
+            ..Identity::new("", founding_id, self.node_id)
+        }
     }
 
     fn is(&self, identity: &Identity) -> bool {

@@ -115,7 +115,7 @@ impl Loss {
         };
         format!(
             "{cause}. A voter that lost its data must not vote again: what it acknowledged could be lost. {remedy}; \
-             until then the others go on without it"
+             until then the others go on without it. If no other node has the data, stop this one and run `holdfast recover`"
         )
     }
 }

@@ -139,11 +139,20 @@ impl Replica {
     }
 }
 
-/// Returns the term of a log's last vote, and its last index.
+/// Returns the position of the last entry that a state with this applied record contains.
+pub fn applied(record: &Bytes) -> io::Result<Option<LogPos>> {
+    Ok(decode_applied(record)?.applied.map(|id| LogPos {
+        term: id.leader_id.term,
+        index: id.index,
+    }))
+}
+
+/// Returns the highest term that a log knows, and its last index.
 pub fn extent(log: &GroupLog) -> io::Result<LogPos> {
     let reach = acked::reach_of(log, None)?;
     Ok(LogPos {
-        term: reach.term,
+        // A log that was damaged may lack the vote.
+        term: reach.term.max(log.state().last.map_or(0, |last| last.term)),
         index: reach.index,
     })
 }
