@@ -8,16 +8,13 @@ use rand::rngs::StdRng;
 
 use crate::{
     crashes::steps::until_ok,
-    harness::{Cluster, PATIENCE, copy_dir, never_rejoin, run, until},
+    harness::{Cluster, PATIENCE, copy_dir, never_rejoin, run, run_alone, until},
 };
 
-const MAIN: [u64; 4] = [1, 2, 3, 4];
-const FAR: [u64; 3] = [5, 6, 7];
-
 /// Returns a cluster whose main site is down, and the two voters of `orders` in the far region.
-async fn cut_off(rng: &mut StdRng) -> (Cluster, [u64; 2]) {
-    let zone = |id| if FAR.contains(&id) { "far" } else { "main" }.to_owned();
-    let mut cluster = Cluster::new(rng, 7, |config| {
+async fn cut_off(rng: &mut StdRng, main: &[u64], far: &[u64]) -> (Cluster, [u64; 2]) {
+    let zone = |id| if far.contains(&id) { "far" } else { "main" }.to_owned();
+    let mut cluster = Cluster::new(rng, (main.len() + far.len()) as u64, |config| {
         never_rejoin(config);
         config.node.zone = zone(config.node.id);
         for member in &mut config.cluster.members {
@@ -37,11 +34,11 @@ async fn cut_off(rng: &mut StdRng) -> (Cluster, [u64; 2]) {
         .keyspace
         .unwrap()
         .voters;
-    voters.retain(|id| FAR.contains(id));
-    for node in FAR {
-        put(&cluster, node, "before").await;
+    voters.retain(|id| far.contains(id));
+    for node in far {
+        put(&cluster, *node, "before").await;
     }
-    MAIN.into_iter().for_each(|id| cluster.node_mut(id).kill9());
+    main.iter().for_each(|id| cluster.node_mut(*id).kill9());
     (cluster, voters.try_into().unwrap())
 }
 
@@ -56,8 +53,8 @@ async fn put(cluster: &Cluster, node: u64, key: &str) {
     .await;
 }
 
-async fn until_main_has(cluster: &mut Cluster, keys: &[&'static str]) {
-    MAIN.into_iter().for_each(|id| cluster.node_mut(id).start());
+async fn until_main_has(cluster: &mut Cluster, main: &[u64], keys: &[&'static str]) {
+    main.iter().for_each(|id| cluster.node_mut(*id).start());
     let orders = cluster.client(1).await.keyspace("orders").unwrap();
     for key in keys {
         let found = until_ok("the main site reads", async || orders.get(*key).await).await;
@@ -71,16 +68,23 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn a_region_restarts_by_itself_and_each_of_its_nodes_serves() {
-        run(async |rng| {
-            let (mut cluster, _) = cut_off(rng).await;
-            put(&cluster, FAR[0], "in the cut").await;
-            FAR.into_iter().for_each(|id| cluster.node_mut(id).kill9());
-            FAR.into_iter().for_each(|id| cluster.node_mut(id).start());
+        // Seven nodes of a debug build miss their deadlines beside other clusters.
+        run_alone(async |rng| {
+            let (main, far) = ([1, 2, 3, 4], [5, 6, 7]);
+            let (mut cluster, _) = cut_off(rng, &main, &far).await;
+            put(&cluster, far[0], "in the cut").await;
+            far.into_iter().for_each(|id| cluster.node_mut(id).kill9());
+            far.into_iter().for_each(|id| cluster.node_mut(id).start());
             // One of the three has no replica, and forwards.
-            for node in FAR {
+            for node in far {
                 put(&cluster, node, "after the restart").await;
             }
-            until_main_has(&mut cluster, &["before", "in the cut", "after the restart"]).await;
+            until_main_has(
+                &mut cluster,
+                &main,
+                &["before", "in the cut", "after the restart"],
+            )
+            .await;
         });
     }
 
@@ -88,7 +92,8 @@ mod slow {
     #[ignore = "slow"]
     fn a_disk_that_is_rolled_back_in_the_cut_stays_out() {
         run(async |rng| {
-            let (mut cluster, [rolled_back, witness]) = cut_off(rng).await;
+            let (main, far) = ([1, 2, 3], [4, 5]);
+            let (mut cluster, [rolled_back, witness]) = cut_off(rng, &main, &far).await;
             let dir = cluster.node(rolled_back).data_dir().to_owned();
             let copy = dir.with_extension("copy");
             cluster.node_mut(rolled_back).kill9();
@@ -103,12 +108,12 @@ mod slow {
             })
             .await;
 
-            FAR.into_iter().for_each(|id| cluster.node_mut(id).kill9());
+            far.into_iter().for_each(|id| cluster.node_mut(id).kill9());
             std::fs::remove_dir_all(&dir).unwrap();
             std::fs::rename(&copy, &dir).unwrap();
-            FAR.into_iter().for_each(|id| cluster.node_mut(id).start());
+            far.into_iter().for_each(|id| cluster.node_mut(id).start());
             cluster.until_stays_out(rolled_back, "old copy").await;
-            until_main_has(&mut cluster, &["before", "in the cut"]).await;
+            until_main_has(&mut cluster, &main, &["before", "in the cut"]).await;
         });
     }
 }

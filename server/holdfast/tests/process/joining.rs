@@ -109,7 +109,9 @@ mod slow {
             let history = cluster.write(4, 20).await;
             for zone in ["zone-b", "zone-c"] {
                 let number = cluster.add_node(rng, zone);
-                cluster.start_and_wait(number).await;
+                cluster.node_mut(number).start();
+                let joined = format!("joined as member {number}");
+                cluster.node(1).until_event("member", &joined).await;
             }
             cluster.until_voters(1, &[1, 2, 3]).await;
 
