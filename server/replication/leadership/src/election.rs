@@ -114,7 +114,7 @@ pub(crate) fn conclude(facts: &Facts, mut poll: Poll<'_>) -> (Decision, bool) {
         has_failed: &|node, term| has_failed(facts, &poll, node, term),
         fitness: &|node| view.fitness(node),
     };
-    (answers.decision(), answers.is_vote_lost())
+    (answers.decision(), answers.is_vote_lost(view.me()))
 }
 
 /// Returns whether so many voters have voted in the next term of this node that it cannot win that term.
@@ -222,16 +222,16 @@ impl Answers<'_> {
         Lease::Held
     }
 
-    /// Returns whether this voter has voted for a candidate that can no longer get a quorum.
-    fn is_vote_lost(&self) -> bool {
-        let Some(mine) = self.elections.get(&self.me) else {
+    /// Returns whether `node` has voted for a candidate that can no longer get a quorum.
+    fn is_vote_lost(&self, node: NodeId) -> bool {
+        let Some(of_node) = self.elections.get(&node) else {
             return false;
         };
         let Ballot {
             term,
             node: candidate,
             committed: has_won,
-        } = mine.ballot;
+        } = of_node.ballot;
         if has_won {
             return false;
         }
@@ -285,7 +285,10 @@ impl Answers<'_> {
             }
         }
         // A second campaign would end the first one before it can win.
-        if self.of_voters().any(|(_, election)| election.settling) {
+        if self
+            .of_voters()
+            .any(|(node, election)| self.shows_election(node, election))
+        {
             return Decision::ElectionUnderWay;
         }
         if !self.can_win(mine) {
@@ -295,6 +298,16 @@ impl Answers<'_> {
             return Decision::Behind;
         }
         Decision::Stand { rank: self.rank() }
+    }
+
+    /// Returns whether the answer of `node` shows an election that can still be won.
+    fn shows_election(&self, node: NodeId, election: &ElectionState) -> bool {
+        // A voter learns only from a poll of its own that its candidate has lost. Far away, that takes seconds.
+        let only_waits = || {
+            let may_campaign = self.can_win(election) && !self.stands_back(node);
+            self.is_vote_lost(node) && !may_campaign
+        };
+        election.settling && !only_waits()
     }
 
     /// Returns whether a quorum would vote for this log. A voter refuses a shorter log (Raft paper, section 5.4.1).

@@ -200,6 +200,31 @@ fn no_voter_campaigns_without_a_quorum_of_answers_or_during_an_election() {
 }
 
 #[test]
+fn no_candidate_waits_for_a_voter_that_only_waits_for_a_lost_election() {
+    // The old leader has appended entries during the campaign of node 2, and has then copied its ballot.
+    let waiting = ElectionState {
+        settling: true,
+        ..voted_for(2, 6, 9)
+    };
+    let with = |candidate, sick| {
+        let answers = [(1, follower(9)), (2, candidate), (LEADER, waiting)];
+        decision_with(1, &[1, 2, 3], &answers, &[LEADER], sick)
+    };
+    assert_eq!(with(voted_for(2, 6, 7), &[LEADER]), stand(0));
+    let under_way = Decision::ElectionUnderWay;
+    assert_eq!(
+        with(voted_for(2, 6, 9), &[LEADER]),
+        under_way,
+        "node 2 can win"
+    );
+    assert_eq!(
+        with(voted_for(2, 6, 7), &[]),
+        under_way,
+        "node 3 may be about to campaign"
+    );
+}
+
+#[test]
 fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
     let is_lost = |others: &[(NodeId, ElectionState)], dead: &[NodeId]| {
         let mine = [(1, voted_for(1, 6, 7))];
@@ -212,7 +237,7 @@ fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
             has_failed: &|node, _| dead.contains(&node),
             fitness: &|_| Fitness::best(3),
         };
-        answers.is_vote_lost()
+        answers.is_vote_lost(1)
     };
     let has_copied = voted_for(1, 6, 8);
     for refuses in [
