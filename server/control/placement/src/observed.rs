@@ -32,7 +32,7 @@ pub struct Observation {
     pub lag: BTreeMap<NodeId, u64>,
     /// The voters that reach fewer voters than the leader does. As leaders they would serve fewer clients.
     pub poorly_linked: BTreeSet<NodeId>,
-    /// The voters that have lately committed too slowly as leaders, or are short of CPU.
+    /// The voters that have lately committed too slowly as leaders, are short of CPU, or are far from a quorum.
     pub gave_way: BTreeSet<NodeId>,
     /// The total number of writes from the clients of each zone. A counter that decreases was reset.
     pub writes_by_zone: BTreeMap<String, u64>,

@@ -237,6 +237,10 @@ pub const FAILOVER_OVERSLEPT_MIN: Duration = Duration::from_millis(200);
 
 // ---- progress -----------------------------------------------------------------------------------
 
+/// The usual round trip to a peer is the shortest that has held for this long. A single estimate can be far too short on
+/// a busy machine.
+pub const USUAL_ROUND_TRIP_HELD_FOR: Duration = Duration::from_secs(3);
+
 /// Size of the probe of a link. It fills a jumbo frame, and fits into TCP's first window.
 pub const LINK_PROBE_BYTES: usize = 10 * KIB as usize;
 /// Time without an answer to a probe after which a link is blocked, plus three round trips or twice the time of the last

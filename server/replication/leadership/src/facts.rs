@@ -37,6 +37,8 @@ pub struct Work {
     /// On a leader: the bytes of all groups' entries that have reached its followers, plus one for each chunk of a
     /// snapshot.
     pub arrived: u64,
+    /// On a leader: it sends a snapshot to a follower, or has just done so.
+    pub sends_snapshot: bool,
 }
 
 /// A node's Raft vote: the highest term that it has seen, and the node that it voted for in that term.

@@ -1,7 +1,7 @@
 //! Ranks the voters as leaders. One order serves every occasion: elections, hand-overs and placement.
 //!
-//! A leader hands over by itself only to a voter whose [`Fitness`] is strictly higher, and on request only to one whose
-//! fitness is not lower. So no two rules can pass a leadership back and forth.
+//! A leader hands over by itself only to a voter whose [`Fitness`] is strictly higher, and on request only to one that
+//! would not pass it straight back. So no two rules can pass a leadership back and forth.
 
 use std::{cmp::Reverse, fmt, time::Duration};
 
@@ -25,6 +25,8 @@ pub struct Fitness {
     pub reach: usize,
     /// Its disk is not nearly full.
     pub has_space: bool,
+    /// Its links have not become so slow that another voter is much nearer to a quorum.
+    pub is_near: bool,
 }
 
 /// The first field in which one [`Fitness`] is lower than another.
@@ -40,6 +42,8 @@ pub enum Weakness {
     GaveWay,
     /// Its disk is nearly full.
     Space,
+    /// It is much farther from a quorum.
+    Distance,
 }
 
 /// Returns the candidate that should lead: the fittest, and among equals the one with the lowest preference key.
@@ -62,6 +66,7 @@ impl Fitness {
             is_trusted: true,
             reach: voters,
             has_space: true,
+            is_near: true,
         }
     }
 
@@ -82,6 +87,7 @@ impl Fitness {
             (self.is_trusted != other.is_trusted, Weakness::GaveWay),
             (self.reach != other.reach, Weakness::Links),
             (self.has_space != other.has_space, Weakness::Space),
+            (self.is_near != other.is_near, Weakness::Distance),
         ];
         fields
             .into_iter()
@@ -98,6 +104,7 @@ impl fmt::Display for Weakness {
             Self::Arbiter => "is an arbiter",
             Self::GaveWay => "has lately committed too slowly as the leader",
             Self::Space => "has a nearly full disk",
+            Self::Distance => "is much farther from a quorum than another voter",
         })
     }
 }
@@ -112,6 +119,7 @@ impl View {
             is_trusted: !self.condition(node, |it| it.gave_way_in.contains(&self.group)),
             reach: self.reach(node),
             has_space: !self.condition(node, |it| it.is_short_of_space),
+            is_near: self.is_near(node),
         }
     }
 
@@ -124,6 +132,7 @@ impl View {
         Fitness {
             works: self.works(node) || holds_up_any_leader,
             is_trusted: true,
+            is_near: !self.is_far(node),
             ..self.fitness(node)
         }
     }
@@ -145,9 +154,11 @@ impl View {
             return None;
         }
         let own = self.fitness_as_leader(self.me());
-        // A short stall moves no leader, and a node in a long one does not catch up.
         let theirs = Fitness {
+            // A short stall moves no leader, and a node in a long one does not catch up.
             works: own.works,
+            // A far node keeps a leadership long enough for the voters to change. All that stay may be far.
+            is_near: own.is_near,
             ..self.fitness_as_leader(node)
         };
         theirs.weakness(own)

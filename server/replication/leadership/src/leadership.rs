@@ -280,7 +280,8 @@ impl Leadership {
         match (event, &mut self.state) {
             (Event::Polled(from, theirs), _) => self.polled(facts, *from, *theirs),
             (Event::TransferSent, State::Leading(tenure)) => {
-                if tenure.gives_way() {
+                // Links can be slow only under a leader's traffic. The node then looks near again once it follows.
+                if tenure.gives_way() || tenure.leaves_as_far(&facts.view) {
                     self.distrust
                         .fail(limits::DISTRUST_MIN, limits::DISTRUST_MAX, now);
                 }
@@ -386,9 +387,7 @@ impl Leadership {
 
     fn permitted(&mut self, facts: &Facts, permit: Permit) -> Option<Action> {
         match (permit, &mut self.state) {
-            (Permit::HandOver, State::Leading(tenure)) => {
-                tenure.permitted(&facts.view, &self.progress)
-            }
+            (Permit::HandOver, State::Leading(tenure)) => tenure.permitted(facts, &self.progress),
             (Permit::Campaign, &mut State::Queued(cause, _)) => {
                 // The leader may have recovered during the wait.
                 if let Cause::Dead(leader) = cause

@@ -20,6 +20,7 @@
 //! only an election.
 
 mod backlog;
+mod distance;
 mod election;
 mod event;
 mod facts;

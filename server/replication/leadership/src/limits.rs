@@ -75,6 +75,11 @@ pub const CATCH_UP_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// started suspects no other for a while, and this outlasts that.
 pub const OUTRANKED_STEADY_FOR: Duration =
     holdfast_detector::limits::MEETING_GRACE.saturating_add(Duration::from_millis(500));
+/// The round trip to a voter's quorum can grow by this much without any effect on who leads.
+pub const DISTANCE_MARGIN: Duration = Duration::from_millis(100);
+/// How long a leader must be too far from its quorum before it hands over. It still commits, so there is no hurry, and
+/// a burst of traffic can fill the queues of its links for some seconds.
+pub const FAR_STEADY_FOR: Duration = Duration::from_secs(10);
 
 // ---- stalls and lapses --------------------------------------------------------------------------
 

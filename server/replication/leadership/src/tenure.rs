@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use holdfast_planted::planted;
 
 use crate::{
-    Action, ElectionState, Facts, Fitness, NodeId, Pace, Permit, Transfer, View, limits,
+    Action, ElectionState, Facts, Fitness, NodeId, Pace, Permit, Transfer, View, Weakness, limits,
     progress::Progress,
     timers::{Backoff, Polls},
 };
@@ -84,6 +84,11 @@ impl Tenure {
         matches!(self.phase, Phase::GivingWay(_))
     }
 
+    /// Returns whether this leader prepares a hand-over, and is too far from its quorum.
+    pub(crate) fn leaves_as_far(&self, view: &View) -> bool {
+        self.phase == Phase::Preparing && view.is_far(view.me())
+    }
+
     pub(crate) fn wants_to_lead(&self) -> bool {
         !self.gives_way() && self.phase != Phase::Stuck
     }
@@ -132,7 +137,7 @@ impl Tenure {
         }
         match self.phase {
             Phase::Serving => {
-                let due = self.hand_over_at(view, progress);
+                let due = self.hand_over_at(facts, progress);
                 let not_before = retry.until.max(self.catch_up.until).unwrap_or(view.now);
                 match due.map(|due| due.max(not_before)) {
                     Some(due) if due <= view.now => {
@@ -149,8 +154,14 @@ impl Tenure {
     }
 
     /// Returns when this leader should hand over, if a fitter voter is there.
-    fn hand_over_at(&mut self, view: &View, progress: &Progress) -> Option<Instant> {
-        if fitter_voters(view, progress).is_empty() {
+    fn hand_over_at(&mut self, facts: &Facts, progress: &Progress) -> Option<Instant> {
+        let view = &facts.view;
+        let fitter = fitter_voters(view, progress);
+        let is_only_far = fitter
+            .first()
+            .is_some_and(|node| weakness_against(view, *node) == Some(Weakness::Distance));
+        // A snapshot can fill the queues of the links, and the next leader would have to send it again.
+        if fitter.is_empty() || (is_only_far && facts.work.sends_snapshot) {
             self.outranked_since = None;
             return None;
         }
@@ -160,7 +171,12 @@ impl Tenure {
             return Some(view.now);
         }
         // A fault that comes and goes must not move the leadership each time.
-        let steady_at = since + limits::OUTRANKED_STEADY_FOR + 2 * view.pace.round_trip;
+        let steady_for = if is_only_far {
+            limits::FAR_STEADY_FOR
+        } else {
+            limits::OUTRANKED_STEADY_FOR
+        };
+        let steady_at = since + steady_for + 2 * view.pace.round_trip;
         if view.works(view.me()) {
             return Some(steady_at);
         }
@@ -169,12 +185,13 @@ impl Tenure {
     }
 
     /// Begins the hand-over, unless its reason has passed during the wait for the permit.
-    pub(crate) fn permitted(&mut self, view: &View, progress: &Progress) -> Option<Action> {
+    pub(crate) fn permitted(&mut self, facts: &Facts, progress: &Progress) -> Option<Action> {
+        let view = &facts.view;
         if self.phase != Phase::Preparing {
             return None;
         }
         if self
-            .hand_over_at(view, progress)
+            .hand_over_at(facts, progress)
             .is_none_or(|due| view.now < due)
         {
             self.phase = Phase::Serving;
@@ -182,11 +199,9 @@ impl Tenure {
         }
         let fitter = fitter_voters(view, progress);
         let best = view.successor(fitter.iter().copied())?;
-        planted!(ArbiterPassesBlindly => return Some(Action::HandOver(fitter, crate::Weakness::Arbiter)));
-        planted!(FullDiskIgnoresRank => return Some(Action::HandOver(fitter, crate::Weakness::Space)));
-        let weakness = view
-            .fitness_as_leader(view.me())
-            .weakness(view.fitness(best));
+        planted!(ArbiterPassesBlindly => return Some(Action::HandOver(fitter, Weakness::Arbiter)));
+        planted!(FullDiskIgnoresRank => return Some(Action::HandOver(fitter, Weakness::Space)));
+        let weakness = weakness_against(view, best);
         Some(Action::HandOver(
             fitter,
             weakness.expect("a hand-over raises the fitness"),
@@ -231,6 +246,12 @@ pub(crate) fn back_off(retry: &mut Backoff, transfer: Transfer, now: Instant) {
 
 fn stuck_at(sent: Instant, pace: Pace) -> Instant {
     sent + limits::HAND_OVER_STUCK_AFTER + pace.two_steps()
+}
+
+/// Returns why this leader is less fit than `node`, if it is.
+fn weakness_against(view: &View, node: NodeId) -> Option<Weakness> {
+    view.fitness_as_leader(view.me())
+        .weakness(view.fitness(node))
 }
 
 /// Returns the fittest of the voters that are strictly fitter than this leader, and can take over from it.

@@ -21,6 +21,10 @@ pub struct Condition {
     pub sync: Duration,
     /// How long it is expected to take to answer a poll.
     pub round_trip: Duration,
+    /// Its round trips to its peers, without the time in queues. A node tells them only while one has grown.
+    pub round_trips: BTreeMap<NodeId, Duration>,
+    /// For this node: what those round trips were in good times.
+    pub usual_round_trips: BTreeMap<NodeId, Duration>,
     /// Its longest recent [lapse](crate::Lapses).
     pub lapse: Duration,
     /// It has just had a lapse.

@@ -119,7 +119,7 @@ impl Subject<'_> {
                 format!("{} reaches fewer voters than the leader", self.place(*node))
             }
             Wait::GaveWay(node) => format!(
-                "{} {}, or is short of CPU",
+                "{} {}, is short of CPU, or is far from a quorum",
                 self.place(*node),
                 Weakness::GaveWay
             ),

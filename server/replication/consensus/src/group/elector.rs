@@ -200,7 +200,7 @@ impl Elector {
             .read()
             .get(&self.me)
             .is_some_and(|own| own.is_short_of_cpu);
-        is_short_of_cpu || self.gave_way_lately()
+        is_short_of_cpu || self.gave_way_lately() || !self.view().is_near_enough()
     }
 
     /// Returns whether this node is the leader but cannot reach a quorum. It then refuses requests instead of letting

@@ -19,7 +19,10 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -53,6 +56,8 @@ pub struct Failover {
     lapses: Mutex<Lapses>,
     /// What this node tells its peers about itself, as last measured.
     own_condition: Mutex<peer::Condition>,
+    /// In some group, this node must compare its distance from a quorum with that of the other voters.
+    needs_distances: AtomicBool,
     /// Wakes the failover loop, so that it checks all groups at once.
     wake: Notify,
     founding: Mutex<Founding>,
@@ -81,6 +86,7 @@ impl Failover {
             peers: Mutex::default(),
             lapses: Mutex::default(),
             own_condition: Mutex::default(),
+            needs_distances: AtomicBool::new(false),
             wake: Notify::new(),
             founding: Mutex::default(),
             wake_founding: Notify::new(),
@@ -202,8 +208,10 @@ impl Failover {
 
         let mut next = now + limits::FAILOVER_CHECK_EVERY;
         let mut polls = Vec::new();
+        let mut needs_distances = false;
         for group in &groups {
             let (due, view) = self.tick(group, tick, &mut polls);
+            needs_distances |= view.needs_distances();
             if group.leadership().borrow().leader.is_some() {
                 self.founding.lock().end(group.id());
             }
@@ -216,6 +224,8 @@ impl Failover {
                 .degraded
                 .judge(&view, &group.raft, group.behind_since());
         }
+        self.needs_distances
+            .store(needs_distances, Ordering::Relaxed);
         if !polls.is_empty() {
             holdfast_host::task::spawn(self.clone().poll(polls));
         }

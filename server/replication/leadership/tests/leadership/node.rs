@@ -81,6 +81,23 @@ impl Node {
         self.suspect(other, one, Evidence::Silent);
     }
 
+    /// Sets the round trip of each link of `node`. A link that was never set takes no time.
+    pub fn set_round_trips(&mut self, node: NodeId, ms: u64) {
+        for other in 1..=5 {
+            self.set_round_trip(node, other, ms);
+        }
+    }
+
+    pub fn set_round_trip(&mut self, one: NodeId, other: NodeId, ms: u64) {
+        for (node, peer) in [(one, other), (other, one)] {
+            let round_trips = &mut self.condition(node).round_trips;
+            if round_trips.is_empty() {
+                round_trips.extend((1..=5).map(|it| (it, Duration::ZERO)));
+            }
+            round_trips.insert(peer, Duration::from_millis(ms));
+        }
+    }
+
     pub fn condition(&mut self, node: NodeId) -> &mut Condition {
         self.conditions.entry(node).or_default()
     }

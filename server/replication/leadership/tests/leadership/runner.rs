@@ -8,6 +8,8 @@
 //! | `commit COUNT`, `behind N...` | It commits entries; or these followers have none |
 //! | `arrive BYTES` | Bytes of another group reach the followers |
 //! | `far N MS` | The round trip to N |
+//! | `distant N MS`, `snapshot 0\|1` | The round trips of all links of N, which all nodes tell; whether the leader sends a snapshot |
+//! | `as_usual` | The present round trips of this node are its usual ones. Otherwise those are 0 |
 //! | `voters COUNT`, `arbiter N`, `prefer N...` | The members, and placement's order |
 //! | `elect N`, `vote N` | In the next term, N has won, or has only this node's vote |
 //! | `silent N BY...`, `gone N BY...`, `cut N M` | Suspicions of the failure detectors |
@@ -98,6 +100,12 @@ fn change_facts(node: &mut Node, name: &str, numbers: &[u64]) -> Result<(), Stri
         ("arrive", &[bytes]) => node.work.arrived += bytes,
         ("behind", followers) => node.work.waiting = followers.iter().map(|it| (*it, 0)).collect(),
         ("far", &[peer, ms]) => node.condition(peer).round_trip = Duration::from_millis(ms),
+        ("distant", &[id, ms]) => node.set_round_trips(id, ms),
+        ("as_usual", []) => {
+            let own = node.condition(1);
+            own.usual_round_trips = own.round_trips.clone();
+        }
+        ("snapshot", &[sends]) => node.work.sends_snapshot = sends == 1,
         ("voters", &[count]) => node.voters = Voters::new(1..=count),
         ("arbiter", &[arbiter]) => node.preferences.arbiters.push(arbiter),
         ("prefer", order) => node.preferences.order = order.to_vec(),

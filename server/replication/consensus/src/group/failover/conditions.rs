@@ -2,17 +2,19 @@
 //!
 //! Every poll carries the condition of its sender. A node with any weakness also sends it unasked, and
 //! repeats it. So healthy nodes send nothing, and a node of which nothing is known counts as healthy.
+//!
+//! A way to a quorum that has become slow counts as a weakness here. The answers then bring the round trips of the other nodes.
 
 use std::{
-    collections::BTreeSet,
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use holdfast_leadership::{Condition, Conditions};
 use holdfast_proto::peer;
 
-use super::Failover;
+use super::{Failover, peers::Peer};
 use crate::{
     group::Group,
     limits,
@@ -21,13 +23,30 @@ use crate::{
 
 /// Decodes what a node has told. `was_short` is what it has last told a leader on this node about its disk.
 fn decode(told: &peer::Condition, was_short: bool) -> Condition {
+    let round_trip = |it: &peer::RoundTrip| (it.node_id, Duration::from_micros(it.round_trip_us));
     Condition {
         sync: Duration::from_millis(told.sync_ms.into()),
         blocked: told.blocked.clone(),
         is_short_of_space: told.short_of_space.unwrap_or(was_short),
         gave_way_in: told.gave_way_in.iter().copied().collect(),
+        round_trips: told.round_trips.iter().map(round_trip).collect(),
         ..Condition::default()
     }
+}
+
+/// Returns the round trips that this node tells. It tells none while no link has slowed.
+fn round_trips_to_tell(peers: &BTreeMap<NodeId, Peer>) -> Vec<peer::RoundTrip> {
+    if !peers.values().any(Peer::has_slowed) {
+        return Vec::new();
+    }
+    let measured = peers
+        .iter()
+        .filter(|(_, it)| it.usual_round_trip().is_some());
+    let encode = |(node, it): (&NodeId, &Peer)| peer::RoundTrip {
+        node_id: *node,
+        round_trip_us: u64::try_from(it.round_trip.floor.as_micros()).unwrap_or(u64::MAX),
+    };
+    measured.map(encode).collect()
 }
 
 /// Measures the condition of this node, without its links.
@@ -70,13 +89,14 @@ impl Exchange {
     }
 
     /// Returns whether `own` must be sent now. If so, it counts as sent.
-    fn tells(&mut self, own: &peer::Condition, now: Instant) -> bool {
+    fn tells(&mut self, own: &peer::Condition, needs_distances: bool, now: Instant) -> bool {
         let rounded = peer::Condition {
             sync_ms: own.sync_ms - own.sync_ms % limits::SYNC_TOLD_STEP_MS,
             short_of_space: own.short_of_space.filter(|is_short| *is_short),
+            round_trips: Vec::new(),
             ..own.clone()
         };
-        let is_healthy = rounded == peer::Condition::default();
+        let is_healthy = rounded == peer::Condition::default() && !needs_distances;
         let is_due = match &self.told {
             None => !is_healthy,
             Some((told, at)) => *told != rounded || now >= *at + limits::CONDITION_TOLD_EVERY,
@@ -129,12 +149,14 @@ impl Failover {
             .first()
             .map_or_else(BTreeSet::new, |it| it.raft.disk_space().short_peers());
         let round_trips = (self.round_trips)();
+        let needs_distances = self.needs_distances.load(Ordering::Relaxed);
 
         let mut peers = self.peers.lock();
         let (now, suspicions) = (Instant::now(), self.suspicions.borrow().clone());
         for (node, round_trip) in round_trips {
-            peers.entry(node).or_default().round_trip = round_trip;
+            peers.entry(node).or_default().measured(round_trip, now);
         }
+        own.round_trips = round_trips_to_tell(&peers);
         let blocked = peers.iter().filter(|(_, peer)| peer.link.is_blocked());
         own.blocked = blocked.map(|(node, _)| *node).collect();
         self.own_condition.lock().clone_from(&own);
@@ -145,7 +167,7 @@ impl Failover {
             {
                 peer.last_stall = Some((stall.part, now));
             }
-            if peer.conditions.tells(&own, now) {
+            if peer.conditions.tells(&own, needs_distances, now) {
                 let timeout = limits::POLL_WAIT_MAX + 4 * peer.round_trip.mean;
                 holdfast_host::task::spawn(self.clone().tell(node, timeout));
             }
@@ -162,7 +184,12 @@ impl Failover {
             };
             conditions.insert(*node, condition);
         }
-        conditions.insert(self.me, decode(&own, false));
+        let usual = |(node, peer): (&NodeId, &Peer)| Some((*node, peer.usual_round_trip()?));
+        let own = Condition {
+            usual_round_trips: peers.iter().filter_map(usual).collect(),
+            ..decode(&own, false)
+        };
+        conditions.insert(self.me, own);
         let mut lapses = self.lapses.lock();
         lapses.observe(&suspicions, now);
         for (node, condition) in &mut conditions {
@@ -205,7 +232,11 @@ mod tests {
         let (mut exchange, start) = (Exchange::default(), Instant::now());
         let mut tells = |sync_ms, at_ms| {
             exchange.is_telling = false;
-            exchange.tells(&syncs_in(sync_ms), start + Duration::from_millis(at_ms))
+            exchange.tells(
+                &syncs_in(sync_ms),
+                false,
+                start + Duration::from_millis(at_ms),
+            )
         };
         assert!(!tells(5, 0));
         assert!(tells(2_010, 100));
@@ -213,5 +244,19 @@ mod tests {
         assert!(tells(2_020, 1_200));
         assert!(tells(5, 1_300));
         assert!(!tells(7, 9_000));
+    }
+
+    #[test]
+    fn a_slow_link_causes_no_message_unless_a_quorum_needs_it() {
+        let own = peer::Condition {
+            round_trips: vec![peer::RoundTrip {
+                node_id: 2,
+                round_trip_us: 300_000,
+            }],
+            ..syncs_in(5)
+        };
+        assert_eq!(decode(&own, false).round_trips[&2].as_millis(), 300);
+        assert!(!Exchange::default().tells(&own, false, Instant::now()));
+        assert!(Exchange::default().tells(&own, true, Instant::now()));
     }
 }

@@ -19,6 +19,10 @@ pub(super) struct Peer {
     suspected: bool,
     /// The recent round-trip time to the peer, as measured by the failure detector.
     pub(super) round_trip: RoundTripTimes,
+    /// The shortest round trip that has held for some time, since this process started.
+    usual_round_trip: Option<Duration>,
+    /// The start of the present such time, and the longest round trip in it.
+    holding: Option<(Instant, Duration)>,
     /// When the peer last answered a poll about a suspected leader, and how long it took.
     pub(super) last_answer: Option<(Instant, Duration)>,
     /// The number of consecutive polls about a suspected leader that the peer did not answer in time.
@@ -28,6 +32,30 @@ pub(super) struct Peer {
 }
 
 impl Peer {
+    pub(super) fn measured(&mut self, round_trip: RoundTripTimes, now: Instant) {
+        self.round_trip = round_trip;
+        let (since, longest) = self.holding.unwrap_or((now, Duration::ZERO));
+        let longest = longest.max(round_trip.mean);
+        self.holding = Some((since, longest));
+        if now >= since + limits::USUAL_ROUND_TRIP_HELD_FOR {
+            self.usual_round_trip =
+                Some(self.usual_round_trip.map_or(longest, |it| it.min(longest)));
+            self.holding = Some((now, round_trip.mean));
+        }
+    }
+
+    /// Returns the round trip of good times, if any was measured.
+    pub(super) fn usual_round_trip(&self) -> Option<Duration> {
+        self.usual_round_trip
+            .or(self.holding.map(|(_, longest)| longest))
+    }
+
+    /// Returns whether the link is much slower than usual, even without the time in queues.
+    pub(super) fn has_slowed(&self) -> bool {
+        self.usual_round_trip()
+            .is_some_and(|usual| self.round_trip.floor > usual + limits::DISTANCE_MARGIN)
+    }
+
     /// Returns how long the peer is expected to take to answer a poll.
     pub(super) fn answers_after(&self, now: Instant) -> Duration {
         match self.last_answer {
@@ -76,6 +104,28 @@ impl Failover {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_has_slowed_only_if_it_was_faster_for_some_time() {
+        let has_slowed = |each_second_ms: &[u64]| {
+            let (mut peer, start) = (Peer::default(), Instant::now());
+            for (second, ms) in (0..).zip(each_second_ms) {
+                let (mean, now) = (
+                    Duration::from_millis(*ms),
+                    start + Duration::from_secs(second),
+                );
+                peer.measured(RoundTripTimes { mean, floor: mean }, now);
+            }
+            peer.has_slowed()
+        };
+        assert!(!has_slowed(&[300; 9]));
+        assert!(!has_slowed(&[0, 300, 300, 300, 0, 300, 300, 300]));
+        assert!(!has_slowed(&[30, 30, 30, 30, 80, 130]));
+        assert!(has_slowed(&[30, 30, 30, 30, 80, 131]));
+        assert!(has_slowed(&[
+            300, 30, 30, 30, 30, 30, 30, 300, 300, 300, 300, 300
+        ]));
+    }
 
     #[test]
     fn a_slow_answer_does_not_lengthen_the_timeouts_for_ever() {

@@ -1,0 +1,92 @@
+//! Decides whether the links of a voter have become so slow that another one should lead.
+//!
+//! A voter's *distance* is the round trip to its nearest quorum. Each of its commits would take that long.
+//!
+//! ```text
+//!   distance:  0 ────── near ────── limit ────── between ────── 1.5 × limit ────── far ──────▶
+//!                    may get a leadership      keeps one, and gets none          hands over
+//!
+//!   limit = max(its usual distance, 2 × the distance of the nearest full node) + DISTANCE_MARGIN
+//! ```
+//!
+//! The gap keeps a link that wavers around one bound from moving the leader back and forth. Slow links between all
+//! nodes move no leader, and neither does a home that has always been far: an operator has chosen that.
+//!
+//! Nodes tell their round trips only while one has grown. A node that tells none counts as near.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{Condition, NodeId, View, limits};
+
+impl View {
+    /// Returns whether placement may give this node a leadership.
+    pub fn is_near_enough(&self) -> bool {
+        self.distance_and_limit(self.me(), self.usual_distance(self.me()))
+            .is_none_or(|(distance, limit)| distance <= limit)
+    }
+
+    /// Returns whether `node` ranks as near. Usual distances do not count, because all voters must rank alike.
+    pub(crate) fn is_near(&self, node: NodeId) -> bool {
+        self.distance_and_limit(node, Duration::ZERO)
+            .is_none_or(|(distance, limit)| distance <= limit)
+    }
+
+    /// Returns whether `node` is too far to keep a leadership.
+    pub(crate) fn is_far(&self, node: NodeId) -> bool {
+        self.distance_and_limit(node, self.usual_distance(node))
+            .is_some_and(|(distance, limit)| distance > limit + limit / 2)
+    }
+
+    /// Returns whether the distance of this node has grown so much that it must be compared with that of the others.
+    pub fn needs_distances(&self) -> bool {
+        self.distance_and_limit(self.me(), self.usual_distance(self.me()))
+            .is_some()
+    }
+
+    /// Returns `None` if `node` is near, whatever the distances of the others are.
+    fn distance_and_limit(&self, node: NodeId, usual: Duration) -> Option<(Duration, Duration)> {
+        let distance = self.distance(node, |it| &it.round_trips)?;
+        if distance <= usual + limits::DISTANCE_MARGIN {
+            return None;
+        }
+        let voters = self.voters.iter().copied();
+        let rivals = voters.filter(|voter| !self.is_arbiter(*voter) && !self.suspects(*voter));
+        let distances = rivals.filter_map(|voter| self.distance(voter, |it| &it.round_trips));
+        let nearest = distances.min().unwrap_or(distance);
+        Some((distance, usual.max(2 * nearest) + limits::DISTANCE_MARGIN))
+    }
+
+    fn usual_distance(&self, node: NodeId) -> Duration {
+        self.distance(node, |it| &it.usual_round_trips)
+            .unwrap_or_default()
+    }
+
+    /// Returns the round trip from the voter `node` to its nearest quorum, if it has told its round trips.
+    fn distance(
+        &self,
+        node: NodeId,
+        round_trips: fn(&Condition) -> &BTreeMap<NodeId, Duration>,
+    ) -> Option<Duration> {
+        // The usual case, for hundreds of groups at each tick.
+        let is_known = self.condition(node, |it| !it.round_trips.is_empty());
+        if !is_known || !self.voters.contains(&node) {
+            return None;
+        }
+        let round_trip = |voter: NodeId| {
+            if voter == node {
+                return Some(Duration::ZERO);
+            }
+            // The voters notice a death at different times. They must rank alike before all reports have arrived.
+            if self.suspects(voter) || !self.is_linked(node, voter) {
+                return None;
+            }
+            self.condition(node, |it| round_trips(it).get(&voter).copied())
+        };
+        let reaches_quorum_within = |bound: &Duration| {
+            self.voters
+                .is_quorum(|voter| round_trip(voter).is_some_and(|time| time <= *bound))
+        };
+        let bounds = self.voters.iter().filter_map(|voter| round_trip(*voter));
+        bounds.filter(reaches_quorum_within).min()
+    }
+}
