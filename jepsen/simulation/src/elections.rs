@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, builder::RangedU64ValueParser};
 use futures_util::future::try_join_all;
 use holdfast_consensus::raft::NodeId;
+use holdfast_leadership::limits::DISTRUST_MIN;
 use holdfast_proto::peer;
 use rand::random_range;
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ use crate::{
     layout::{GROUP, Layout},
     network::{Crash, Network, links::between},
     node::{Settings, Timers},
+    placement,
     timeline::Campaign,
 };
 
@@ -50,9 +52,10 @@ enum Claim {
     ALeaderThatRestartsBeforeItIsSuspectedIsReplaced,
     AMinorityThatLosesTheLeaderDoesNotCampaign,
     AFollowerThatRestartsCausesNoCampaign,
+    AHomeLeadsExceptWhileItsLinksAreSlow,
 }
 
-const CLAIMS: [Claim; 8] = [
+const CLAIMS: [Claim; 9] = [
     Claim::ADeadLeaderIsReplacedByOneCampaign,
     Claim::DistanceMakesElectionsSlowerAndNotMore,
     Claim::ADeadLeaderIsReplacedThoughMessagesAreLost,
@@ -61,6 +64,7 @@ const CLAIMS: [Claim; 8] = [
     Claim::ALeaderThatRestartsBeforeItIsSuspectedIsReplaced,
     Claim::AMinorityThatLosesTheLeaderDoesNotCampaign,
     Claim::AFollowerThatRestartsCausesNoCampaign,
+    Claim::AHomeLeadsExceptWhileItsLinksAreSlow,
 ];
 
 pub fn run(options: &Options) -> Result<()> {
@@ -78,8 +82,11 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 async fn check(claim: Claim, zones: &'static str, dir: &Path) -> Result<()> {
-    let is_far = claim == Claim::DistanceMakesElectionsSlowerAndNotMore;
-    let round_trip_ms = || random_range(if is_far { 80..300 } else { 0..40 });
+    let round_trip_ms = || match claim {
+        Claim::DistanceMakesElectionsSlowerAndNotMore => random_range(80..300),
+        Claim::AHomeLeadsExceptWhileItsLinksAreSlow => random_range(30..=80),
+        _ => random_range(0..40),
+    };
     let layout = Layout::of_voters(zones, [(); 3].map(|()| round_trip_ms()));
     let mut cluster = Cluster::found(layout, Settings::with(Timers::Default), dir).await?;
     // The detectors meet, and the writes give the followers logs of different lengths.
@@ -163,8 +170,39 @@ async fn play(claim: Claim, cluster: &mut Cluster) -> Result<()> {
             let campaigns = network.timeline.campaigns.lock().clone();
             ensure!(campaigns.is_empty(), "{campaigns:?}");
         }
+        Claim::AHomeLeadsExceptWhileItsLinksAreSlow => tokio::select! {
+            played = slow_down_the_home(&network) => played?,
+            () = placement::run(network.clone(), Duration::from_secs(2)) => unreachable!("placement never ends"),
+        },
     }
     Ok(())
+}
+
+async fn slow_down_the_home(network: &Network) -> Result<()> {
+    let (layout, links) = (network.layout, &network.links);
+    let expect_after = async |time, is_at_home, moves| {
+        sleep(time).await;
+        let leader = network.leader().context("a node leads")?.id.node;
+        let campaigns = network.timeline.campaigns.lock().len();
+        let seen = (layout.zone(leader) == layout.home, campaigns);
+        ensure!(
+            seen == (is_at_home, moves),
+            "node {leader} leads after {campaigns} campaigns"
+        );
+        Ok(())
+    };
+    expect_after(Duration::from_secs(15), true, 0).await?;
+    // A sudden step would look like silence.
+    for step in 1..=10 {
+        let of_home = links.around(&layout.in_zone(layout.home));
+        links.change(of_home, |it| it.round_trip = 50 * step * TICK);
+        sleep(500 * TICK).await;
+    }
+    expect_after(Duration::from_secs(25), false, 1).await?;
+    // The penalty ends, and placement must still leave the leader where it is.
+    expect_after(DISTRUST_MIN + Duration::from_secs(5), false, 1).await?;
+    links.heal();
+    expect_after(Duration::from_secs(10), true, 2).await
 }
 
 /// Waits for a leader of a term after `old_term`, and checks that no campaign follows. Returns all campaigns.

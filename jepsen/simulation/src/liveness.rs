@@ -7,20 +7,24 @@
 //!                                                                    ├─ calls, rest ─────────────┤
 //! ```
 //!
+//! The full nodes of the core must serve. So must each other node that is connected to a connected quorum ([`duties`]).
+//!
 //! | rule | what must hold |
 //! | --- | --- |
-//! | `answers` | No full node of the core goes longer than the bound without an answered write, read and keep-alive. A keep-alive gets two more commits |
+//! | `answers` | No such node goes longer than the bound without an answered write, read and keep-alive. A keep-alive gets two more commits |
 //! | `calls` | No call fails that starts at such a node after the bound |
 //! | `rest` | After the bound, the term stops rising |
 //! | `lease` | The lease of a dead holder ends in time |
 
 mod core;
 mod dead_holder;
+mod duties;
 mod outage;
 mod probes;
 mod rest;
 
 use std::{
+    cell::Cell,
     convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
@@ -34,13 +38,13 @@ use holdfast_proto::command::command::Op;
 use rand::{random_bool, random_range};
 use tokio::time::sleep;
 
-pub use self::outage::Outage;
 use self::{
     core::Core,
     dead_holder::DeadHolder,
     outage::write_in_background,
     probes::{Probes, Request},
 };
+pub use self::{duties::Evidence, outage::Outage};
 use crate::{
     clients::{Clients, Pace, propose},
     cluster::{Cluster, deadline},
@@ -55,11 +59,12 @@ const CONGESTED_BOUND_MAX: Duration = Duration::from_secs(12);
 /// How long a load runs before the rules apply. A thin link does no harm until a backlog has formed.
 const BACKLOG_FORMS_IN: Duration = Duration::from_secs(5);
 
-/// Plays the phase, and returns its summary.
+/// Plays the phase, and returns its summary. `hides_cut` cuts off a node that must serve, to show that the rules notice.
 pub async fn check(
     cluster: &mut Cluster,
     clients: &Arc<Clients>,
     outage: Outage,
+    hides_cut: bool,
 ) -> Result<String> {
     let network = &clients.network;
     outage.prepare(cluster).await?;
@@ -69,17 +74,24 @@ pub async fn check(
         holder = DeadHolder::grant(network, deadline()).await;
     }
     let (core, faults) = outage.begin(cluster, clients).await?;
-    let (nodes, bound) = (core.full_nodes(), core.bound(cluster));
+    let (of_core, bound) = (core.full_nodes(), core.bound(cluster));
+    let outside = duties::outside(&core, cluster);
+    if let Some(node) = outside.first().filter(|_| hides_cut) {
+        faults::cut(network, network.links.around(&[*node]));
+    }
+    let nodes = [&of_core[..], &outside].concat();
     // A client allows for slow disks and distance.
     clients.pace.lock().timeout = bound.max(Pace::CALM.timeout);
     let since = network.timeline.time_of(Instant::now());
     let situation = format!(
-        "{outage:?} {faults:?} since {since:.3?}, core {:?}, bound {bound:.1?}",
+        "{outage:?} {faults:?} since {since:.3?}, core {:?} and {outside:?}, bound {bound:.1?}",
         core.members
     );
     network.timeline.note(&situation);
 
+    let answered = Cell::new(0);
     let probes = Probes {
+        answered: &answered,
         clients,
         nodes: &nodes,
         bound,
@@ -88,11 +100,16 @@ pub async fn check(
     let checked = async {
         let gap = check_rules(cluster, &probes, &core, outage, holder).await?;
         let leader = network.leader().map(|it| it.id.node);
-        if let Some(leader) = leader.filter(|it| nodes.contains(it))
+        if let Some(leader) = leader.filter(|it| of_core.contains(it))
             && outage == Outage::Mixed
             && bound <= CONGESTED_BOUND_MAX
             && random_bool(0.15)
         {
+            // A node outside the core may lag, and could not catch up over such links.
+            let probes = Probes {
+                nodes: &of_core,
+                ..probes
+            };
             check_congested(cluster, &probes, leader).await?;
         }
         anyhow::Ok(gap)
@@ -100,7 +117,12 @@ pub async fn check(
     let gap = checked
         .await
         .map_err(|error| anyhow!("{error:#}; {situation}"))?;
-    Ok(format!("{situation}, longest gap {gap:.1?}"))
+    let evidence = Evidence {
+        nodes: nodes.len() as u64,
+        outside_core: outside.len() as u64,
+        calls: answered.get(),
+    };
+    Ok(format!("{situation}, longest gap {gap:.1?}, {evidence}"))
 }
 
 /// Returns the longest gap between two answers.
@@ -132,7 +154,7 @@ async fn check_rules(
         }
         Outage::OverloadedUplink => tokio::select! {
             gap = sleep(BACKLOG_FORMS_IN).then(|()| rules(holder)) => gap,
-            never = overload(clients, *any(probes.nodes)) => match never {},
+            never = overload(clients, any(core.full_nodes())) => match never {},
         },
         _ => rules(holder).await,
     }

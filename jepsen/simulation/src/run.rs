@@ -55,6 +55,9 @@ pub struct Options {
     /// The kind of faults in the second phase [default: the seed decides]
     #[arg(long, conflicts_with = "no_liveness")]
     outage: Option<Outage>,
+    /// Cut off a node outside the core that must serve, without telling the rules. The run must then fail
+    #[arg(long, conflicts_with = "no_liveness")]
+    hidden_cut: bool,
 }
 
 struct Outcome {
@@ -142,7 +145,7 @@ async fn play(dir: &Path, options: &Options) -> Result<Outcome> {
     let outage = (!options.no_liveness).then_some(outage);
     let mut cluster = Cluster::found(layout, settings, dir).await?;
     let clients = Clients::new(cluster.network.clone());
-    let played = play_phases(&mut cluster, &clients, outage).await;
+    let played = play_phases(&mut cluster, &clients, outage, options.hidden_cut).await;
     let (states, summary) = played.map_err(|error| anyhow!("{error:#}\n{cluster}"))?;
 
     let leader = cluster.network.leader();
@@ -163,6 +166,7 @@ async fn play_phases(
     cluster: &mut Cluster,
     clients: &Arc<Clients>,
     outage: Option<Outage>,
+    hides_cut: bool,
 ) -> Result<(Vec<NodeState>, String)> {
     let network = cluster.network.clone();
     leases::grant_lasting(&network).await?;
@@ -184,7 +188,7 @@ async fn play_phases(
         cluster.complete_members().await?;
     }
     let progress = match outage {
-        Some(outage) => liveness::check(cluster, clients, outage).await?,
+        Some(outage) => liveness::check(cluster, clients, outage, hides_cut).await?,
         None => "no second phase".to_owned(),
     };
 

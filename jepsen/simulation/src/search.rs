@@ -9,10 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use parking_lot::Mutex;
 
-use crate::liveness::Outage;
+use crate::liveness::{Evidence, Outage};
 
 /// The CPU time after which a seed has failed. A busy loop stops the simulated time, so no check within the run sees it.
 const SEED_CPU_SECONDS_MAX: libc::rlim_t = 300;
@@ -52,11 +53,15 @@ pub fn run(options: &Options) -> Result<()> {
         let is_wanted = options.keep_going || failed.load(Ordering::Relaxed) == 0;
         (has_time && is_wanted && count < options.seeds.get()).then(|| count + 1)
     };
+    let evidence = Mutex::new(Evidence::default());
     let work = || {
         while let Ok(count) = started.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-            if let Err(error) = run_seed(options.from.wrapping_add(count), options) {
-                failed.fetch_add(1, Ordering::Relaxed);
-                eprintln!("{error:#}");
+            match run_seed(options.from.wrapping_add(count), options) {
+                Ok(of_seed) => evidence.lock().add(of_seed),
+                Err(error) => {
+                    failed.fetch_add(1, Ordering::Relaxed);
+                    eprintln!("{error:#}");
+                }
             }
         }
     };
@@ -68,10 +73,13 @@ pub fn run(options: &Options) -> Result<()> {
     let (seeds, failed, took) = (started.into_inner(), failed.into_inner(), start.elapsed());
     ensure!(failed == 0, "{failed} of {seeds} seeds failed");
     println!("{seeds} seeds passed in {took:.0?}, {jobs} at a time.");
+    if !options.no_liveness {
+        println!("While faults lasted, {}.", evidence.into_inner());
+    }
     Ok(())
 }
 
-fn run_seed(seed: u64, options: &Options) -> Result<()> {
+fn run_seed(seed: u64, options: &Options) -> Result<Evidence> {
     let mut command = Command::new(std::env::current_exe()?);
     let mut arguments = format!("run {seed}");
     if options.no_liveness {
@@ -91,7 +99,13 @@ fn run_seed(seed: u64, options: &Options) -> Result<()> {
         "seed {seed} failed; `holdfast-simulation {arguments} --trace` repeats it\n{}",
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
-    Ok(())
+    if options.no_liveness {
+        return Ok(Evidence::default());
+    }
+    let evidence = Evidence::find_in(&String::from_utf8_lossy(&output.stdout));
+    evidence
+        .filter(|it| it.calls > 0)
+        .with_context(|| format!("seed {seed} made no call after the bound"))
 }
 
 fn limit_cpu_time(command: &mut Command) {

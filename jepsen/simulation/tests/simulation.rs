@@ -28,7 +28,39 @@ fn a_seed_repeats_its_history_and_another_seed_does_not() {
 
 #[test]
 fn histories_are_valid_and_a_working_quorum_serves() {
-    assert!(simulation("search --from 5 --seeds 10").starts_with("10 seeds passed"));
+    let output = simulation("search --from 5 --seeds 10");
+    assert!(output.starts_with("10 seeds passed"));
+    assert!(
+        output.contains(" of them outside the core") && !output.contains(" 0 "),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_node_outside_the_core_that_stops_serving_fails_the_run() {
+    let failure = (1..=10).find_map(|seed| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-simulation"));
+        let output = command
+            .args(["run", &seed.to_string(), "--hidden-cut"])
+            .output()
+            .unwrap();
+        (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
+    });
+    let failure = failure.unwrap();
+    let (_, rest) = failure.split_once("] and [").unwrap();
+    let node = &rest[..1];
+    assert!(
+        failure.contains(&format!("node {node} has answered no")),
+        "{failure}"
+    );
+}
+
+/// Round trips of 500 ms leave little of the bound for the election, after the probes have found the fault.
+#[test]
+fn writes_go_on_in_time_after_a_far_leader_has_lost_its_large_packets() {
+    let output = simulation("run 28344791");
+    let situation = "Mixed [Distance, LargePacketsLost] since 5.320s, core [2, 3]";
+    assert!(output.contains(situation), "another run: {output}");
 }
 
 #[test]
@@ -45,7 +77,7 @@ fn a_follower_with_very_slow_syncs_catches_up_from_the_log_or_by_a_snapshot() {
 
 #[test]
 fn elections_take_few_campaigns_and_no_timeout_of_raft() {
-    assert_eq!(simulation("elections").matches(": holds").count(), 8);
+    assert_eq!(simulation("elections").matches(": holds").count(), 9);
 }
 
 #[test]

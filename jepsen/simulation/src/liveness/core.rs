@@ -69,8 +69,18 @@ impl Core {
     ///
     /// It counts each node that can be elected. The cluster does not know the core, and rightly keeps a slower leader that works.
     pub fn step(&self, cluster: &Cluster) -> Duration {
+        self.step_with(cluster, self.members[0])
+    }
+
+    /// Like [`Self::step`], but also counts `node`.
+    pub fn step_with(&self, cluster: &Cluster, node: NodeId) -> Duration {
         let network = &cluster.network;
-        let nodes = [self.members.clone(), self.rivals(cluster, is_heard_by)].concat();
+        let nodes = [
+            self.members.clone(),
+            self.rivals(cluster, is_heard_by),
+            vec![node],
+        ]
+        .concat();
         let links = between(nodes.clone(), nodes.clone()).into_iter();
         let round_trips = links.map(|link| {
             let faults = network.links.faults(link);
@@ -153,19 +163,19 @@ impl Core {
 
     /// Returns how many of the members and of their links need a repair.
     pub fn repairs(&self, cluster: &Cluster) -> usize {
-        let is_broken = |link: &Link| {
-            let faults = cluster.network.links.faults(*link);
-            let is_thin = faults
-                .bytes_per_second
-                .is_some_and(|it| it < BYTES_PER_SECOND_MIN);
-            is_thin || !faults.carries_all()
-        };
+        let is_broken = |link: &Link| !is_sound(cluster.network.links.faults(*link));
         let nodes = self.members.iter().filter(|node| !works(cluster, **node));
         nodes.count() + self.links().into_iter().filter(is_broken).count()
     }
 }
 
-fn works(cluster: &Cluster, node: NodeId) -> bool {
+/// Returns whether a link needs no repair.
+pub fn is_sound(faults: LinkFaults) -> bool {
+    let rate = faults.bytes_per_second;
+    faults.carries_all() && rate.is_none_or(|it| it >= BYTES_PER_SECOND_MIN)
+}
+
+pub fn works(cluster: &Cluster, node: NodeId) -> bool {
     let runs = cluster
         .network
         .process(node)

@@ -71,6 +71,8 @@ pub struct Probes<'a> {
     pub bound: Duration,
     /// How much longer than `bound` the gap between two answered keep-alives may be.
     pub checkpoint_time: Duration,
+    /// Counts the answered calls that began after the bound.
+    pub answered: &'a Cell<u64>,
 }
 
 impl Probes<'_> {
@@ -119,6 +121,7 @@ impl Probes<'_> {
                 Some((sent, outcome)) = outcomes.recv() => match outcome {
                     Ok(()) => {
                         awaited -= usize::from(is_after_bound(sent));
+                        self.answered.set(self.answered.get() + u64::from(is_after_bound(sent)));
                         longest_gap = longest_gap.max(answered_at.elapsed());
                         (answered_at, last_error) = (Instant::now(), None);
                     }
