@@ -10,7 +10,7 @@
 //! requests follow at once after the outage.
 //!
 //! A healthy cluster also refuses requests to a keyspace that exceeds its rate limit. Retries of these use a separate
-//! budget per keyspace, so that other keyspaces are not affected.
+//! budget per keyspace, so that other keyspaces are not affected. A relay has one for each token and keyspace.
 //!
 //! The budget covers retries that add load to the cluster: retries after a refusal, parallel attempts beside a slow
 //! one, and hedged reads. Failing over from a broken endpoint is free, once per request and failure. That endpoint no

@@ -24,6 +24,7 @@
 //! - Every retry that adds load to the cluster uses the retry budget ([`crate::budget`]).
 //! - If every endpoint has refused a request, the retry waits for the delay that the last refusal asked for, if any.
 
+mod blame;
 mod counting;
 mod round;
 
@@ -57,6 +58,7 @@ use crate::{
     endpoint::{Endpoint, ServerKind},
     error::{Effect, Error, ErrorKind, Result},
     leader::Leader,
+    route::Route,
     rpc::{Class, Rpc},
     sessions::{Claim, Opening, Sessions, Ticket},
     verdict::{Fault, Verdict, judge, judge_relayed, pushback},
@@ -109,9 +111,11 @@ pub(crate) struct Scope {
     pub(crate) keyspace: Option<MetadataValue<Ascii>>,
     /// The token of a relay's caller. Retry ids belong to the user who registered them.
     pub(crate) token: Option<HeaderValue>,
+    /// The nodes that serve the keyspace of a relay's caller.
+    pub(crate) route: Option<Arc<Route>>,
     pub(crate) sessions: Arc<Sessions>,
-    /// The budget for retries after the keyspace's rate limit was exceeded. It is separate, so that other keyspaces are
-    /// not affected.
+    /// The budget for retries after the keyspace's rate limit was exceeded, and for all retries of a relay's caller. It
+    /// is separate, so that other keyspaces are not affected.
     budget: Mutex<Budget>,
     leader: Arc<Leader>,
 }
@@ -121,6 +125,7 @@ impl Scope {
         Self {
             keyspace,
             token: None,
+            route: None,
             sessions: Sessions::new(),
             budget: Mutex::new(Budget::new(Instant::now())),
             leader: Arc::default(),
@@ -140,6 +145,8 @@ struct Call<'a, R> {
     hedge_after: Option<Duration>,
     attempts: u32,
     tried: Vec<Arc<Endpoint>>,
+    /// For a relay: the endpoints that have answered, but have not served the request.
+    refusers: Vec<Arc<Endpoint>>,
     /// Whether an earlier attempt of this write may have taken effect.
     is_outcome_unknown: bool,
     /// Whether several attempts run in parallel, so that one may take effect although another has failed.
@@ -198,11 +205,6 @@ impl Core {
             }
             return Err(error);
         }
-    }
-
-    /// Takes one retry from the budget. Returns false if the budget is exhausted.
-    fn may_spend(&self) -> bool {
-        self.budget.lock().withdraw(Instant::now())
     }
 
     /// Returns a retry id for a write, or `None` if retry ids are disabled or the server does not support them.
@@ -282,6 +284,7 @@ impl<'a, R: Rpc> Call<'a, R> {
             hedge_after: None,
             attempts,
             tried: Vec::new(),
+            refusers: Vec::new(),
             is_outcome_unknown: false,
             hedged: false,
             counting: Counting::default(),
@@ -325,7 +328,7 @@ impl<'a, R: Rpc> Call<'a, R> {
                     if !adds_no_load {
                         let budget = match pushback {
                             Some(_) => &self.scope.budget,
-                            None => &self.core.budget,
+                            None => self.budget(),
                         };
                         let last = self.retry_until.unwrap_or(self.deadline);
                         if !spend_by(budget, last.min(self.deadline)).await {
@@ -353,6 +356,15 @@ impl<'a, R: Rpc> Call<'a, R> {
                     return Err(self.out_of_time(timeout));
                 }
             }
+        }
+    }
+
+    /// Returns the budget for retries. In a relay, a keyspace without a quorum must not use up that of the others.
+    fn budget(&self) -> &'a Mutex<Budget> {
+        if self.core.cluster.settings.is_relay {
+            &self.scope.budget
+        } else {
+            &self.core.budget
         }
     }
 
@@ -410,18 +422,6 @@ impl<'a, R: Rpc> Call<'a, R> {
 
     fn out_of_time(&mut self, timeout: Duration) -> Error {
         Error::deadline(timeout, self.last.take(), self.effect(), self.attempts)
-    }
-
-    fn blame(&self, sent: &Sent, fault: Fault) {
-        // Do not blame the endpoint for a failure at the deadline, because the deadline is the most likely cause.
-        if Instant::now() + Duration::from_millis(2) >= self.deadline {
-            return;
-        }
-        match fault {
-            Fault::None => sent.to.breaker.lock().served(sent.pass),
-            Fault::Unclear => self.core.cluster.maybe_failed(sent),
-            Fault::Gone => self.core.cluster.failed(sent),
-        }
     }
 
     /// Sends one attempt of the request. The returned future does not borrow `self`.

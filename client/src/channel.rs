@@ -165,15 +165,25 @@ impl Channel {
         &mut self,
         request: tonic::Request<()>,
     ) -> Result<MetadataMap, Status> {
+        Ok(self.health_of::<(), ()>(request).await?.into_parts().0)
+    }
+
+    /// Like [`Self::check_health`], with the messages of the call.
+    pub(crate) async fn health_of<Service, Health>(
+        &mut self,
+        request: tonic::Request<Service>,
+    ) -> Result<tonic::Response<Health>, Status>
+    where
+        Service: prost::Message + 'static,
+        Health: prost::Message + Default + 'static,
+    {
         let mut grpc = Grpc::new(&mut self.inner);
         grpc.ready()
             .await
             .map_err(|error| Status::from_error(error.into()))?;
         let path = PathAndQuery::from_static(Rpc::HealthCheck.path());
-        let response = grpc
-            .unary(request, path, MessageCodec::<(), ()>::default())
-            .await?;
-        Ok(response.into_parts().0)
+        grpc.unary(request, path, MessageCodec::<Service, Health>::default())
+            .await
     }
 
     /// Asks this endpoint which keyspace the host names select, and then sends the request.

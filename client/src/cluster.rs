@@ -37,6 +37,7 @@ use crate::{
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport},
     error::{Effect, Error},
     peak::Peak,
+    route::{Prospect, Route},
     verdict::Verdict,
 };
 
@@ -59,7 +60,7 @@ pub(crate) struct Settings {
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
     endpoints: RwLock<Arc<[Arc<Endpoint>]>>,
-    /// The round-robin counter for choosing among equally good endpoints.
+    /// The round-robin counter for choosing among equally good endpoints. A relay never advances it.
     turn: AtomicUsize,
     /// The endpoint that got a relay's last first attempt. Other clients leave this empty.
     in_use: Mutex<Weak<Endpoint>>,
@@ -197,23 +198,35 @@ impl Cluster {
     }
 
     /// Chooses the endpoint for the next attempt; it always returns one. In order of priority, it prefers a known
-    /// member, an endpoint whose breaker is not open, one that admits requests, an untried one, a nearer one, and among
-    /// the nearest the node `leader` (0 for none). Equally good endpoints are chosen round-robin, but a relay stays with
-    /// one of them. Its callers see one server, and expect a serializable read to include their last write.
-    pub(crate) fn pick(&self, tried: &[Arc<Endpoint>], leader: u64) -> Sent {
+    /// member, an endpoint whose breaker is not open, one that admits requests, an untried one, one that serves the
+    /// keyspace of a relay's `route`, a nearer one, and among the nearest the node `leader` (0 for none). Equally good
+    /// endpoints are chosen round-robin, but a relay stays with one of them. Its callers see one server, and expect a
+    /// serializable read to include their last write.
+    pub(crate) fn pick(
+        &self,
+        tried: &[Arc<Endpoint>],
+        leader: u64,
+        route: Option<&Arc<Route>>,
+    ) -> Sent {
         let now = Instant::now();
         let endpoints = self.endpoints.read();
+        if let Some(route) = route {
+            route.ask(&endpoints, false);
+        }
+        let prospects = route.map(|route| route.prospects());
         let leader = if self.leader_matters() { leader } else { 0 };
         let mut in_use = self.settings.is_relay.then(|| self.in_use.lock());
         let last = in_use.as_deref().map(Weak::as_ptr);
         let score = |endpoint: &Arc<Endpoint>| {
             let tier = endpoint.tier.load(Ordering::Relaxed);
+            let prospect = prospects.as_ref().map(|it| it.of(&endpoint.url, now));
             let breaker = endpoint.breaker.lock();
-            u32::from(endpoint.is_foreign()) << 14
-                | u32::from(!endpoint.is_member()) << 13
-                | u32::from(breaker.state() == BreakerState::Open) << 12
-                | u32::from(!breaker.admits(now)) << 11
-                | u32::from(tried.iter().any(|t| Arc::ptr_eq(t, endpoint))) << 10
+            u32::from(endpoint.is_foreign()) << 16
+                | u32::from(!endpoint.is_member()) << 15
+                | u32::from(breaker.state() == BreakerState::Open) << 14
+                | u32::from(!breaker.admits(now)) << 13
+                | u32::from(tried.iter().any(|t| Arc::ptr_eq(t, endpoint))) << 12
+                | (prospect.unwrap_or(Prospect::Usual) as u32) << 10
                 | u32::from(tier) << 2
                 | u32::from(tier == 0 && leader != 0 && endpoint.id() != leader) << 1
                 | u32::from(last != Some(Arc::as_ptr(endpoint)))
@@ -228,7 +241,8 @@ impl Cluster {
             }
         }
         if equals > 1 {
-            let skipped = self.turn.fetch_add(1, Ordering::Relaxed) % equals;
+            let step = usize::from(!self.settings.is_relay);
+            let skipped = self.turn.fetch_add(step, Ordering::Relaxed) % equals;
             let others = endpoints.iter().enumerate().skip(at);
             let mut others = others.filter(|(_, endpoint)| score(endpoint) == best);
             at = others.nth(skipped).map_or(at, |(n, _)| n);
@@ -236,6 +250,8 @@ impl Cluster {
         let to = endpoints[at].clone();
         if let Some(in_use) = in_use.as_deref_mut().filter(|_| tried.is_empty())
             && in_use.as_ptr() != Arc::as_ptr(&to)
+            // The trouble of one keyspace must not move the others.
+            && !prospects.as_ref().is_some_and(|it| it.is_troubled(now))
             && to.breaker.lock().state() == BreakerState::Closed
         {
             tracing::info!(url = %to.url, "calls go to this node now");

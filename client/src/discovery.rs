@@ -119,6 +119,20 @@ pub(crate) async fn check_health(mut channel: Channel, time: Duration) -> Result
     }
 }
 
+/// Returns whether a node's health service says that it does not serve a keyspace. Returns `None` without an answer.
+pub(crate) async fn denies_keyspace(mut channel: Channel, keyspace: &str) -> Option<bool> {
+    /// `NOT_SERVING` of gRPC's health protocol.
+    const NOT_SERVING: i32 = 2;
+    // Both messages have only field 1, like the wrappers that prost uses for a string and a number.
+    let service = with_timeout(format!("holdfast.keyspace.{keyspace}"), DISCOVERY_TIMEOUT);
+    match channel.health_of::<String, i32>(service).await {
+        Ok(health) => Some(health.into_inner() == NOT_SERVING),
+        // The keyspace may have been dropped. A call gets the right error from any node.
+        Err(status) if status.code() == Code::NotFound => Some(false),
+        Err(_) => None,
+    }
+}
+
 fn with_timeout<T>(message: T, time: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(time);

@@ -113,6 +113,7 @@ pub mod proto;
 #[doc(hidden)]
 pub mod relay;
 mod rollouts;
+mod route;
 mod rpc;
 mod sessions;
 mod stale;

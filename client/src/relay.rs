@@ -9,15 +9,16 @@
 //! A relay decodes no message. Guarantees:
 //!
 //! - A node's response or refusal reaches the caller unchanged. Only a node that is unavailable causes a retry.
+//! - Each keyspace gets a node that serves it, even if no node serves all.
 //! - A write takes effect at most once.
 //! - If an attempt of a write may have taken effect, the caller gets no error that claims otherwise.
 
+mod callers;
 mod exchange;
 mod lasting;
 mod retry_id;
 
 use std::{
-    collections::HashMap,
     error::Error as _,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -25,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
-use holdfast_proto::metadata::{CLIENT_ID, KEYSPACE, OUTCOME, TOKEN, outcome};
+use holdfast_proto::metadata::{CLIENT_ID, OUTCOME, outcome};
 use parking_lot::Mutex;
 use tokio::{
     sync::Semaphore,
@@ -34,11 +35,14 @@ use tokio::{
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderMap, HeaderValue, Request, Response, Uri, header::AUTHORIZATION},
-    metadata::{MetadataMap, MetadataValue},
+    codegen::http::{HeaderMap, Request, Response, Uri},
+    metadata::MetadataValue,
 };
 
-use self::exchange::{ALL_READ_AHEAD_BYTES_MAX, Relayed, WIDE_CALLS_MAX, holding, send};
+use self::{
+    callers::Callers,
+    exchange::{ALL_READ_AHEAD_BYTES_MAX, Relayed, WIDE_CALLS_MAX, holding, send},
+};
 pub use self::{
     exchange::{ending_in_status, read_ahead},
     lasting::Lasting,
@@ -49,16 +53,12 @@ use crate::{
     call::{Core, Limits, Scope},
     endpoint::EndpointStatus,
     error::{Effect, Error, ErrorKind},
+    route::{Prospects, Route},
     verdict::judge,
 };
 
 /// The timeout of a call whose caller has set none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(24 * 3600);
-/// The number of pairs of a token and a keyspace whose retry ids are kept. At this limit, the idle ones are discarded,
-/// and register again at their next write.
-const CALLERS_MAX: usize = 1024;
-/// How often a token that is in use is shown to every node. It is far below the default lifetime of a token, 5 minutes.
-const TOKEN_SHOWN_EVERY: Duration = Duration::from_secs(10);
 /// How long one node may take to answer a plain HTTP request. A node's health check waits 1 s for its leader.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -84,18 +84,12 @@ impl Patience {
 /// Sends the calls of other clients to the nodes. [`ClientBuilder::relay`](crate::ClientBuilder::relay) creates it.
 pub struct Relay {
     core: Arc<Core>,
-    /// The key is the token and the keyspace.
-    callers: Mutex<HashMap<[Option<HeaderValue>; 2], Caller>>,
+    callers: Mutex<Callers>,
+    system: Arc<Route>,
     /// One permit for each byte that the calls may still read ahead.
     read_ahead: Arc<Semaphore>,
     /// One permit for each further call that may have a full flow-control window.
     wide_calls: Arc<Semaphore>,
-}
-
-struct Caller {
-    scope: Arc<Scope>,
-    /// When the caller's token was last shown to every node.
-    shown: Option<Instant>,
 }
 
 impl Relay {
@@ -103,6 +97,7 @@ impl Relay {
         Self {
             core: Arc::new(core),
             callers: Mutex::default(),
+            system: Route::new("system", Prospects::default()),
             read_ahead: Arc::new(Semaphore::new(ALL_READ_AHEAD_BYTES_MAX)),
             wide_calls: Arc::new(Semaphore::new(WIDE_CALLS_MAX)),
         }
@@ -124,6 +119,7 @@ impl Relay {
         let request = Relayed {
             is_narrow: wide.is_none(),
             has_retry_id: headers.contains_key(CLIENT_ID),
+            route: self.system_route(&path),
             head: Arc::new((path, headers)),
             body,
             class,
@@ -138,8 +134,10 @@ impl Relay {
 
     /// Prepares a call that may last for ever, and that is safe to begin again on another node.
     pub fn lasting(&self, path: Uri, headers: HeaderMap, patience: Patience) -> Lasting {
-        self.scope(&headers);
-        Lasting::new(self.core.cluster.clone(), path, headers, patience)
+        let scope = self.scope(&headers);
+        let route = self.system_route(&path).or_else(|| scope.route.clone());
+        let route = route.expect("each caller of a relay has a route");
+        Lasting::new(self.core.cluster.clone(), route, path, headers, patience)
     }
 
     /// Sends a plain HTTP `GET` to a node, and to a further one whenever the last has failed or hangs. Returns the first
@@ -149,7 +147,7 @@ impl Relay {
         let (mut tried, mut waiting, mut last) = (Vec::new(), FuturesUnordered::new(), None);
         loop {
             if tried.is_empty() || cluster.has_answering(&tried) {
-                let endpoint = cluster.pick(&tried, 0).to;
+                let endpoint = cluster.pick(&tried, 0, None).to;
                 let mut request = Request::new(Body::empty());
                 *request.uri_mut() = path.clone();
                 *request.headers_mut() = headers.clone();
@@ -186,34 +184,28 @@ impl Relay {
         self.core.cluster.displaced_by()
     }
 
-    /// Returns the retry ids of a call's token and keyspace.
+    /// Returns the retry ids and the route of a call's token and keyspace.
     ///
     /// A node extends the lifetime of a token only when it sees the token. So the relay also shows it to the nodes that
     /// it does not use. Otherwise they would refuse the retries after a failover.
     fn scope(&self, headers: &HeaderMap) -> Arc<Scope> {
-        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
-        let key = [token.cloned(), headers.get(KEYSPACE).cloned()];
-        let mut callers = self.callers.lock();
-        if callers.len() >= CALLERS_MAX && !callers.contains_key(&key) {
-            // A write in flight holds its scope, so this discards no retry id that is still needed.
-            callers.retain(|_, caller| Arc::strong_count(&caller.scope) > 1);
-        }
-        let caller = callers.entry(key).or_insert_with(|| {
-            let metadata = MetadataMap::from_headers(headers.clone());
-            let mut scope = Scope::new(metadata.get(KEYSPACE).cloned());
-            scope.token = token.cloned();
-            let (scope, shown) = (Arc::new(scope), None);
-            Caller { scope, shown }
-        });
-        if let Some(token) = token
-            && caller
-                .shown
-                .is_none_or(|at| at.elapsed() >= TOKEN_SHOWN_EVERY)
-        {
-            caller.shown = Some(Instant::now());
+        let (scope, shows_token) = self.callers.lock().scope(headers, Instant::now());
+        if let Some(token) = scope.token.as_ref().filter(|_| shows_token) {
             self.core.cluster.discover_with(token);
         }
-        caller.scope.clone()
+        scope
+    }
+
+    /// Returns the route of `system` if the method is about the cluster or its users. A node that answers such a call
+    /// sooner than another one may not serve the caller's keyspace at all.
+    fn system_route(&self, path: &Uri) -> Option<Arc<Route>> {
+        let service = path.path().split('/').nth(1)?;
+        let is_of_system = match service {
+            "etcdserverpb.Auth" | "etcdserverpb.Cluster" => true,
+            "holdfast.v1.Sessions" => false,
+            _ => service.starts_with("holdfast.v1."),
+        };
+        is_of_system.then(|| self.system.clone())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Maps each request message to its unary gRPC method, so that [`crate::call`] can run all of them.
 
-use std::future::Future;
+use std::{future::Future, sync::Arc};
 
 pub use holdfast_proto::repeat::Class;
 use holdfast_proto::{
@@ -37,7 +37,7 @@ use holdfast_proto::{
 };
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
-use crate::channel::Channel;
+use crate::{channel::Channel, route::Route};
 
 /// A request message and the unary method that takes it.
 pub(crate) trait Rpc: Clone + Send + Sync + 'static {
@@ -63,6 +63,11 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
     /// Returns whether the response must get a small flow-control window.
     fn is_narrow(&self) -> bool {
         false
+    }
+
+    /// Returns the route of a relayed request that does not depend on its caller's keyspace.
+    fn route(&self) -> Option<&Arc<Route>> {
+        None
     }
 
     /// Returns the keyspace's Raft term from a response, or 0 if the response has none.

@@ -204,8 +204,15 @@ pub(crate) fn judge(status: &Status) -> Verdict {
 /// is the node's answer, and the caller decides whether it signs in again or waits.
 pub(crate) fn judge_relayed(status: &Status) -> Verdict {
     let verdict = judge(status);
-    if status.source().is_some() || status.code() == Code::Unavailable {
+    if status.source().is_some() || matches!(verdict.kind, ErrorKind::Stopping) {
         return verdict;
+    }
+    // A node that refuses one keyspace can serve another.
+    if status.code() == Code::Unavailable {
+        return Verdict {
+            fault: Fault::Unclear,
+            ..verdict
+        };
     }
     Verdict {
         again: false,

@@ -86,7 +86,7 @@ impl<R: Rpc> Call<'_, R> {
         } else {
             0
         };
-        self.core.cluster.pick(&self.tried, leader)
+        self.core.cluster.pick(&self.tried, leader, self.route())
     }
 
     /// Sends one attempt, and parallel attempts at other endpoints while it is slow.
@@ -98,6 +98,7 @@ impl<R: Rpc> Call<'_, R> {
             outcome = &mut first => return self.ended(outcome, sent),
             reason = self.until_another(&sent, class) => reason,
         };
+        self.doubt(&sent);
         if reason == Reason::OutOfTime {
             return Round::OutOfTime;
         }
@@ -123,6 +124,7 @@ impl<R: Rpc> Call<'_, R> {
                 biased;
                 ended = first_of(&mut attempts) => ended,
                 reason = self.until_another(&last, class) => {
+                    self.doubt(&last);
                     if reason == Reason::OutOfTime {
                         break;
                     }
@@ -136,7 +138,9 @@ impl<R: Rpc> Call<'_, R> {
             let sent = attempts.remove(at).sent;
             let status = match outcome {
                 Ok(answer) => {
-                    attempts[..at].iter().for_each(|slower| self.outrun(slower));
+                    attempts[..at]
+                        .iter()
+                        .for_each(|slower| self.outrun(slower, &sent));
                     return self.ended(Ok(answer), sent);
                 }
                 Err(status) => status,
@@ -180,17 +184,11 @@ impl<R: Rpc> Call<'_, R> {
         }
     }
 
-    /// Reports to the circuit breaker that an endpoint was overtaken by a later attempt at another endpoint.
-    fn outrun(&self, slower: &Attempt<'_, R>) {
+    /// Reports that an endpoint was overtaken by a later attempt at another endpoint.
+    fn outrun(&self, slower: &Attempt<'_, R>, winner: &Sent) {
         match slower.outrun {
             Some(Reason::Hedge) => self.core.cluster.maybe_failed(&slower.sent),
-            Some(Reason::Slow) => {
-                self.core.cluster.failed(&slower.sent);
-                if self.core.cluster.settings.is_relay {
-                    // The node may be cut off from its peers. A call that waits there for a lock would never notice.
-                    slower.sent.to.hung.notify_waiters();
-                }
-            }
+            Some(Reason::Slow) => self.blame_slow(&slower.sent, winner),
             // Nothing to report: the breaker is already open, or this attempt did not cause another one.
             Some(Reason::Hangs | Reason::OutOfTime) | None => {}
         }
@@ -199,8 +197,7 @@ impl<R: Rpc> Call<'_, R> {
     fn ended(&self, outcome: Outcome<R>, sent: Sent) -> Round<R::Response> {
         match outcome {
             Ok(answer) => {
-                sent.to.heard();
-                sent.to.breaker.lock().served(sent.pass);
+                self.credit(&sent);
                 let answer = answer.into_inner();
                 if self.core.cluster.leader_matters() {
                     let keyspace = self.scope.keyspace.as_ref();
@@ -265,7 +262,7 @@ impl<R: Rpc> Call<'_, R> {
                 }
             };
             let is_free = hangs && sent.pass.was_closed();
-            if others() && (is_free || core.may_spend()) {
+            if others() && (is_free || self.budget().lock().withdraw(Instant::now())) {
                 return reason;
             }
             (wake, reason) = match reason {

@@ -19,6 +19,7 @@ use tonic::{
 use super::connection_lost;
 use crate::{
     channel::Channel,
+    route::Route,
     rpc::{Class, Rpc},
 };
 
@@ -43,6 +44,8 @@ pub(super) struct Relayed {
     pub(super) has_retry_id: bool,
     pub(super) is_narrow: bool,
     pub(super) read_ahead: Arc<Semaphore>,
+    /// The route of `system`, for a request about the cluster or its users.
+    pub(super) route: Option<Arc<Route>>,
 }
 
 impl Rpc for Relayed {
@@ -62,6 +65,10 @@ impl Rpc for Relayed {
 
     fn is_narrow(&self) -> bool {
         self.is_narrow
+    }
+
+    fn route(&self) -> Option<&Arc<Route>> {
+        self.route.as_ref()
     }
 
     async fn send(

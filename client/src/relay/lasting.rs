@@ -28,6 +28,7 @@ use crate::{
     cluster::{Cluster, Sent},
     endpoint::Endpoint,
     error::Effect,
+    route::Route,
     verdict::{Fault, judge_relayed},
 };
 
@@ -40,6 +41,7 @@ const SERVED_AFTER: Duration = Duration::from_secs(10);
 /// The successive streams of one call.
 pub struct Lasting {
     cluster: Arc<Cluster>,
+    route: Arc<Route>,
     path: Uri,
     headers: HeaderMap,
     patience: Patience,
@@ -60,12 +62,14 @@ struct Attempt {
 impl Lasting {
     pub(super) fn new(
         cluster: Arc<Cluster>,
+        route: Arc<Route>,
         path: Uri,
         headers: HeaderMap,
         patience: Patience,
     ) -> Self {
         Self {
             cluster,
+            route,
             path,
             headers,
             patience,
@@ -104,7 +108,9 @@ impl Lasting {
 
     async fn attempt(&mut self, body: Body) -> Result<Response<Body>, Status> {
         let cluster = self.cluster.clone();
-        let sent = cluster.pick(&self.tried, 0);
+        // A node accepts a stream that it cannot serve, and then takes seconds to end it. The next choice must be right.
+        self.route.ask(&cluster.endpoints(), true);
+        let sent = cluster.pick(&self.tried, 0, Some(&self.route));
         let connection = sent.to.watch_channel(cluster.kind(), cluster.transport());
         let connection = connection.map_err(|it| Status::internal(format!("holdfast: {it}")))?;
         let channel = Channel::clone(&connection);
@@ -135,14 +141,19 @@ impl Lasting {
         Ok(response)
     }
 
-    /// Waits until other calls find that the node of the current stream hangs. Returns the status for
-    /// [`Self::fail_over`].
+    /// Waits until other calls find that the node of the current stream hangs, or does not serve its keyspace. Returns
+    /// the status for [`Self::fail_over`].
     pub fn hung(&self) -> impl Future<Output = Status> + Send + use<> {
         let endpoint = self.current.as_ref().map(|it| it.sent.to.clone());
+        let route = self.route.clone();
         async move {
-            match endpoint {
-                Some(endpoint) => endpoint.hung.notified().await,
-                None => std::future::pending().await,
+            let Some(endpoint) = endpoint else {
+                return std::future::pending().await;
+            };
+            let departure = route.departure(&endpoint);
+            tokio::select! {
+                () = endpoint.hung.notified() => {}
+                () = departure.notified() => {}
             }
             silent()
         }
@@ -158,9 +169,10 @@ impl Lasting {
         if self.patience.deadline.is_some_and(|it| now >= it) {
             return Err(deadline_exceeded());
         }
-        // Only a lost node counts. Streams that wait for a keyspace's leader would otherwise open every breaker.
-        if verdict.fault == Fault::Gone {
-            self.cluster.failed(&sent);
+        match verdict.fault {
+            Fault::None => {}
+            Fault::Unclear => self.route.doubt(&sent.to, &self.cluster.endpoints()),
+            Fault::Gone => self.cluster.failed(&sent),
         }
         if !verdict.again {
             return Err(status.clone());

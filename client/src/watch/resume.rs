@@ -148,7 +148,7 @@ impl Watcher {
         let cluster = self.client.cluster().clone();
         cluster.wait_for_choice().await;
         loop {
-            let sent = cluster.pick(&self.tried, 0);
+            let sent = cluster.pick(&self.tried, 0, None);
             let limit = OPEN_TIMEOUT.saturating_mul(self.failures.saturating_add(1));
             let attempt = tokio::select! {
                 biased;

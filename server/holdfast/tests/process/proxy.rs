@@ -1,6 +1,7 @@
 //! `holdfast proxy` between a client that repeats nothing and real nodes: its start and stop, and the API that it serves.
 
 mod budgets;
+mod cut;
 mod failover;
 mod host_names;
 mod locks;

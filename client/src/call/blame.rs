@@ -1,0 +1,64 @@
+//! Reports the outcomes of a request's attempts. A client tells the endpoint's circuit breaker. A relay tells it only
+//! whether the node answers, and tells the rest to the [`Route`] of the keyspace.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::Instant;
+
+use super::Call;
+use crate::{cluster::Sent, route::Route, rpc::Rpc, verdict::Fault};
+
+impl<R: Rpc> Call<'_, R> {
+    pub(super) fn route(&self) -> Option<&Arc<Route>> {
+        self.request.route().or(self.scope.route.as_ref())
+    }
+
+    /// Reports an attempt that has failed.
+    pub(super) fn blame(&mut self, sent: &Sent, fault: Fault) {
+        // Do not blame the endpoint for a failure at the deadline, because the deadline is the most likely cause.
+        if Instant::now() + Duration::from_millis(2) >= self.deadline {
+            return self.doubt(sent);
+        }
+        match fault {
+            Fault::None => sent.to.breaker.lock().served(sent.pass),
+            Fault::Unclear if self.route().is_some() => {
+                sent.to.breaker.lock().served(sent.pass);
+                self.doubt(sent);
+                if !self.refusers.iter().any(|it| Arc::ptr_eq(it, &sent.to)) {
+                    self.refusers.push(sent.to.clone());
+                }
+            }
+            Fault::Unclear => self.core.cluster.maybe_failed(sent),
+            Fault::Gone => self.core.cluster.failed(sent),
+        }
+    }
+
+    /// Reports an attempt that has no answer yet, or got none in time.
+    pub(super) fn doubt(&self, sent: &Sent) {
+        if let Some(route) = self.route() {
+            route.doubt(&sent.to, &self.core.cluster.endpoints());
+        }
+    }
+
+    /// Reports that a later attempt was answered while one still waited after `slow_after`.
+    pub(super) fn blame_slow(&self, slow: &Sent, winner: &Sent) {
+        match self.route() {
+            Some(route) => {
+                route.outdone(&slow.to, &winner.to);
+                route.depart(&slow.to);
+            }
+            None => self.core.cluster.failed(slow),
+        }
+    }
+
+    /// Reports the attempt that was served.
+    pub(super) fn credit(&self, sent: &Sent) {
+        sent.to.heard();
+        sent.to.breaker.lock().served(sent.pass);
+        if let Some(route) = self.route() {
+            for refuser in &self.refusers {
+                route.outdone(refuser, &sent.to);
+            }
+        }
+    }
+}
