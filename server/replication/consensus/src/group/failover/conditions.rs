@@ -6,7 +6,7 @@
 //! A way to a quorum that has become slow counts as a weakness here. The answers then bring the round trips of the other nodes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -14,7 +14,7 @@ use std::{
 use holdfast_leadership::{Condition, Conditions};
 use holdfast_proto::peer;
 
-use super::{Failover, peers::Peer};
+use super::Failover;
 use crate::{
     group::Group,
     limits,
@@ -32,21 +32,6 @@ fn decode(told: &peer::Condition, was_short: bool) -> Condition {
         round_trips: told.round_trips.iter().map(round_trip).collect(),
         ..Condition::default()
     }
-}
-
-/// Returns the round trips that this node tells. It tells none while no link has slowed.
-fn round_trips_to_tell(peers: &BTreeMap<NodeId, Peer>) -> Vec<peer::RoundTrip> {
-    if !peers.values().any(Peer::has_slowed) {
-        return Vec::new();
-    }
-    let measured = peers
-        .iter()
-        .filter(|(_, it)| it.usual_round_trip().is_some());
-    let encode = |(node, it): (&NodeId, &Peer)| peer::RoundTrip {
-        node_id: *node,
-        round_trip_us: u64::try_from(it.round_trip.floor.as_micros()).unwrap_or(u64::MAX),
-    };
-    measured.map(encode).collect()
 }
 
 /// Measures the condition of this node, without its links.
@@ -156,7 +141,20 @@ impl Failover {
         for (node, round_trip) in round_trips {
             peers.entry(node).or_default().measured(round_trip, now);
         }
-        own.round_trips = round_trips_to_tell(&peers);
+        let measured = || {
+            let peers = peers.iter();
+            peers
+                .filter_map(|(node, it)| Some((*node, it.round_trip.floor, it.usual_round_trip()?)))
+        };
+        let usual_round_trips = measured().map(|(node, _, usual)| (node, usual)).collect();
+        own.round_trips.clear();
+        if peers.iter().any(|(_, peer)| peer.has_slowed()) {
+            own.round_trips
+                .extend(measured().map(|(node_id, floor, _)| peer::RoundTrip {
+                    node_id,
+                    round_trip_us: u64::try_from(floor.as_micros()).unwrap_or(u64::MAX),
+                }));
+        }
         let blocked = peers.iter().filter(|(_, peer)| peer.link.is_blocked());
         own.blocked = blocked.map(|(node, _)| *node).collect();
         self.own_condition.lock().clone_from(&own);
@@ -184,9 +182,8 @@ impl Failover {
             };
             conditions.insert(*node, condition);
         }
-        let usual = |(node, peer): (&NodeId, &Peer)| Some((*node, peer.usual_round_trip()?));
         let own = Condition {
-            usual_round_trips: peers.iter().filter_map(usual).collect(),
+            usual_round_trips,
             ..decode(&own, false)
         };
         conditions.insert(self.me, own);
