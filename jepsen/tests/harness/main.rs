@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod command_line;
+mod cut_home;
 mod degraded;
 mod effects;
 mod evidence;
