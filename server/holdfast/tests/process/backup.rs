@@ -1,6 +1,7 @@
 //! Backups and restores of real nodes, through `holdfastctl`.
 
 mod archive;
+mod cut_off;
 mod encrypted;
 mod files;
 mod first_restore;
