@@ -5,6 +5,7 @@ use super::*;
 const ORDERS: GroupId = 3;
 /// A keyspace with five voters.
 const COMMON: GroupId = 4;
+const NONE: [GroupId; 0] = [];
 
 fn started_in_a_cut(voters_of_orders: &[NodeId], refused_by: &[NodeId]) -> Node {
     let mut node = Node::opened(refused_by);
@@ -29,10 +30,10 @@ fn groups_with(node: &Node, peer: NodeId) -> Vec<GroupId> {
 fn a_node_votes_only_in_the_groups_whose_quorum_has_confirmed_it() {
     let mut node = started_in_a_cut(&[1, 2, 3], &[]);
     node.is_told(2, Verdict::Confirms);
-    assert_eq!(groups_with(&node, 2), [], "the others may still object");
+    assert_eq!(groups_with(&node, 2), NONE, "the others may still object");
     node.waits(GRACE);
     assert_eq!(groups_with(&node, 2), [ORDERS]);
-    assert_eq!(groups_with(&node, 3), []);
+    assert_eq!(groups_with(&node, 3), NONE);
 
     node.is_told(4, Verdict::Confirms);
     assert_eq!(groups_with(&node, 4), [SYSTEM, ORDERS, COMMON]);
@@ -54,7 +55,7 @@ fn an_objection_after_the_cut_ends_the_votes_in_all_groups() {
     node.is_told(2, Verdict::Confirms);
     node.waits(GRACE);
     node.is_told(5, objection());
-    assert_eq!(groups_with(&node, 2), []);
+    assert_eq!(groups_with(&node, 2), NONE);
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn a_node_without_a_quorum_forwards_to_a_member_that_serves_and_votes_nowhere() 
 
     node.hears(2, &news(2, true));
     assert!(node.outward().is_confirmed_by(2));
-    assert_eq!(groups_with(&node, 2), []);
+    assert_eq!(groups_with(&node, 2), NONE);
     let facts = facts(node.now, &node.roster, &node.groups);
     assert!(!node.standing.can_catch_up(facts));
 }
