@@ -2,12 +2,13 @@
 //! mechanisms that are off, differences between nodes, and their warnings.
 //!
 //! Failed requests are ignored. etcd and older nodes have no such data, and `status` already reports unreachable nodes.
+//! Only a late list of members is named, because silence would say that the last revocation has reached all nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use holdfast_client::{
-    Client,
+    Client, ErrorKind,
     proto::v1::{ListMembersResponse, Node},
 };
 use holdfast_tls::Dialer;
@@ -25,6 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub struct Notes {
     list: Option<ListMembersResponse>,
+    is_list_late: bool,
     available_features: Vec<String>,
     switches: Switches,
     differences: Vec<String>,
@@ -55,7 +57,9 @@ impl Notes {
             join_all(metrics)
         );
         warnings.retain(|(_, warnings)| !warnings.is_empty());
+        let failure = list.as_ref().err().map(|error| error.kind());
         Self {
+            is_list_late: matches!(failure, Some(ErrorKind::DeadlineExceeded { .. })),
             list: list.ok(),
             warnings: warnings.into_iter().collect(),
             available_features: features.available(),
@@ -81,6 +85,11 @@ impl Notes {
             lines.extend(pause_note(list.paused_for_ms));
             lines.extend(member_list::of(list).filter_map(|member| member.note()));
             lines.extend(revocations::note(list).map(|note| format!("warning: {note}")));
+        }
+        if self.is_list_late {
+            lines.push(format!(
+                "warning: no list of members within {TIMEOUT:?}, so nodes that a revocation has not reached are not shown"
+            ));
         }
         if let Some(last) = self.available_features.last() {
             lines.push(format!(

@@ -16,6 +16,7 @@ use holdfast_placement::{Cluster, Health, Observation, Observed, WritesRefused};
 use holdfast_proto::{peer, v1::Keyspace};
 
 use super::{PlacementPeers, placed_here, topology};
+use crate::limits::PLACED_WITHIN;
 use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP, placement_spec, roster::Members};
 
 /// The value of the observer's clock at node start. It is above zero because peers may report older outages.
@@ -63,9 +64,11 @@ impl Observer {
         peers: &dyn PlacementPeers,
     ) -> NodeReports {
         let nodes: Vec<NodeId> = self.members.now().nodes().map(|member| member.id).collect();
+        let cluster = &self.cluster();
         let asked = nodes.into_iter().map(|node| async move {
             if node != self.node {
-                return (node, peers.placed(node).await.ok());
+                let health = cluster.nodes.get(&node).map(|it| it.health);
+                return (node, await_report(health, peers.placed(node)).await);
             }
             let outages = Some(topology::outages(&self.reporter));
             (
@@ -90,6 +93,18 @@ impl Observer {
         mark_full_disks(&mut cluster, reports);
         mark_blocked_links(&mut cluster, reports);
         combine_reports(wanted, cluster, reports)
+    }
+}
+
+/// Waits for a node's report. The distance of a node that is down adds no time: links often get slow before they fail, and
+/// that last round trip would delay each command for the whole outage.
+async fn await_report<T, E>(
+    health: Option<Health>,
+    asked: impl Future<Output = Result<T, E>>,
+) -> Option<T> {
+    match health {
+        Some(Health::Down { .. }) => tokio::time::timeout(PLACED_WITHIN, asked).await.ok()?.ok(),
+        _ => asked.await.ok(),
     }
 }
 
@@ -238,6 +253,20 @@ mod tests {
             groups,
             ..Default::default()
         }
+    }
+
+    #[tokio::test]
+    async fn only_a_node_that_is_up_gets_time_for_its_distance() {
+        let far = async || {
+            tokio::time::sleep(2 * PLACED_WITHIN).await;
+            Ok::<(), ()>(())
+        };
+        let since = Duration::ZERO;
+        assert_eq!(
+            await_report(Some(Health::Down { since }), far()).await,
+            None
+        );
+        assert_eq!(await_report(Some(Health::Healthy), far()).await, Some(()));
     }
 
     fn follows(group_id: u64, writes: u64) -> peer::PlacedGroup {
