@@ -115,7 +115,7 @@ impl Loss {
         };
         format!(
             "{cause}. A voter that lost its data must not vote again: what it acknowledged could be lost. {remedy}; \
-             until then the others go on without it. If no other node has the data, stop this one and run `holdfast recover`"
+             until then the others go on without it"
         )
     }
 }
@@ -160,6 +160,10 @@ impl fmt::Display for End {
 /// Why a node with data does not ask for a new member id yet.
 pub(crate) const NO_MEMBER_SERVES: &str = "it reaches no member of its cluster that serves. Start the members, or check the network. If this node or \
      another one has a wrong directory, put the right data directory back, and start this node again";
+
+/// The advice of a node that has lost data, and has no other member.
+pub(crate) const ONLY_MEMBER_ADVICE: &str =
+    "No other node has the data, so stop this one and run `holdfast recover`";
 
 /// The advice of a waiting node that hears only of nodes without a quorum.
 pub(crate) const NO_QUORUM_ADVICE: &str = "Start the members that are down. If a majority of the nodes has lost its data, \

@@ -49,7 +49,7 @@ use crate::{
     Action, Application, Event, Facts, Gate, NodeId, Outward, Own, Phase, Users, Verdict,
     contacts::Contacts,
     limits,
-    reasons::{Conflict, End, Loss},
+    reasons::{self, Conflict, End, Loss},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -375,7 +375,7 @@ impl Standing {
             State::Held(conflict) | State::Disputed(conflict) => {
                 (Phase::Suspended, Some(conflict.to_string()))
             }
-            State::NeedsNewId(loss) => (Phase::Out, Some(loss.explain(self.own.may_rejoin))),
+            State::NeedsNewId(loss) => (Phase::Out, Some(self.explain(facts, loss))),
             State::Out(end) => (Phase::Out, Some(end.to_string())),
             // A member sends its clients away while it is still a member, so that their requests in flight succeed.
             _ if is_departing => (Phase::Suspended, None),
@@ -396,6 +396,15 @@ impl Standing {
                 _ => Users::AsInRoster,
             },
         }
+    }
+
+    fn explain(&self, facts: Facts<'_>, loss: &Loss) -> String {
+        let text = loss.explain(self.own.may_rejoin);
+        let is_only_member = facts.roster.cluster_id != 0 && self.peers(facts).next().is_none();
+        if is_only_member {
+            return format!("{text}. {}", reasons::ONLY_MEMBER_ADVICE);
+        }
+        text
     }
 
     /// Returns the longest time until the next [`Event::Tick`].

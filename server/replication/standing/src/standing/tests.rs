@@ -392,3 +392,11 @@ fn data_stays_until_its_cluster_serves_and_recover_is_advised_only_without_a_quo
     node.step(Event::Applied(Application::NotYet("no leader".to_owned())));
     assert!(node.has_applied() && !advises(&node));
 }
+
+#[test]
+fn the_only_member_is_advised_to_recover_at_once() {
+    let mut node = Node::opened(&[]);
+    node.roster.members.truncate(1);
+    node.step(Event::LostData("its log is gone".to_owned()));
+    assert!(node.outward().reason.unwrap().contains("holdfast recover"));
+}
