@@ -127,7 +127,9 @@ impl Opening<'_> {
         connection: Option<rustls::Connection>,
     ) -> Sorted {
         let detector = self.detector.as_ref();
-        let detector = detector.ok_or("it comes from a node, but this is not a peer port")?;
+        let detector = detector.ok_or(
+            "it comes from a node, but this is not a peer port, or this node has no member id yet",
+        )?;
         let socket = socket.into_std().map_err(|error| error.to_string())?;
         detector.enter(socket, connection);
         Ok(None)
