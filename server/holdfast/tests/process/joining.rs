@@ -121,7 +121,7 @@ mod slow {
             (cluster.node_mut(3)).configure(|config| config.cluster.join = vec![gone.clone()]);
             cluster.node_mut(3).start();
             cluster.until_voters(1, &[1, 2, 4]).await;
-            cluster.verify_on(&[3], &history).await;
+            cluster.verify_on(&[1, 2, 3], &history).await;
         });
     }
 
