@@ -161,9 +161,9 @@ impl fmt::Display for End {
 pub(crate) const NO_MEMBER_SERVES: &str = "it reaches no member of its cluster that serves. Start the members, or check the network. If this node or \
      another one has a wrong directory, put the right data directory back, and start this node again";
 
-/// The advice of a node that has lost data, and has no other member.
+/// The advice of a node that has lost data, and knows no other member.
 pub(crate) const ONLY_MEMBER_ADVICE: &str =
-    "No other node has the data, so stop this one and run `holdfast recover`";
+    "It knows no other member. If there is none, stop it and run `holdfast recover`";
 
 /// The advice of a waiting node that hears only of nodes without a quorum.
 pub(crate) const NO_QUORUM_ADVICE: &str = "Start the members that are down. If a majority of the nodes has lost its data, \

@@ -401,7 +401,8 @@ impl Standing {
     fn explain(&self, facts: Facts<'_>, loss: &Loss) -> String {
         let text = loss.explain(self.own.may_rejoin);
         let is_only_member = facts.roster.cluster_id != 0 && self.peers(facts).next().is_none();
-        if is_only_member {
+        // An old copy of a cluster's only founder knows no other member either, but the others call it.
+        if is_only_member && self.contacts.namesake_heard_at.is_none() {
             return format!("{text}. {}", reasons::ONLY_MEMBER_ADVICE);
         }
         text

@@ -394,9 +394,11 @@ fn data_stays_until_its_cluster_serves_and_recover_is_advised_only_without_a_quo
 }
 
 #[test]
-fn the_only_member_is_advised_to_recover_at_once() {
+fn the_only_member_is_advised_to_recover_until_it_hears_of_others() {
     let mut node = Node::opened(&[]);
     node.roster.members.truncate(1);
     node.step(Event::LostData("its log is gone".to_owned()));
     assert!(node.outward().reason.unwrap().contains("holdfast recover"));
+    node.is_asked(&news(2, true));
+    assert!(!node.outward().reason.unwrap().contains("holdfast recover"));
 }
