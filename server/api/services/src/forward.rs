@@ -282,15 +282,18 @@ impl ServiceContext {
                     }
                 }
             }
-            let again = Instant::now() + limits::PASSED_AGAIN_AFTER;
-            if again >= give_up_at || wants_leader(&headers) {
+            let waits = !wants_leader(&headers);
+            if waits {
+                let again = Instant::now() + limits::PASSED_AGAIN_AFTER;
+                tokio::time::sleep_until(again.min(give_up_at).into()).await;
+            }
+            if !waits || Instant::now() >= give_up_at {
                 return Err(if outcome_unknown {
                     unknown()
                 } else {
                     status::no_leader()
                 });
             }
-            tokio::time::sleep_until(again.into()).await;
             // The replicas may have moved, so refresh the registry. If that fails, try the known replicas again.
             let known_by = give_up_at.min(self.reporter.deadline(limits::LEADER_SILENCE_MAX));
             if let Some(contents) = self.registry.read_if_connected(known_by).await
