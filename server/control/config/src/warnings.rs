@@ -20,7 +20,13 @@ fn member_warnings(config: &Config) -> Vec<String> {
     if members.is_empty() {
         return warnings;
     }
-    if members.len().is_multiple_of(2) {
+    let mut per_zone: BTreeMap<&str, usize> = BTreeMap::new();
+    for member in members {
+        *per_zone.entry(&member.zone).or_default() += 1;
+    }
+    // With two nodes in each zone, every zone can be the home of a keyspace. That is worth an even number.
+    let has_homes = per_zone.len() >= 3 && per_zone.values().all(|count| *count == 2);
+    if members.len().is_multiple_of(2) && !has_homes {
         warnings.push(format!(
             "cluster.members has {} nodes: an even number survives no more losses than one node fewer; \
              use {} or {}",
@@ -36,10 +42,6 @@ fn member_warnings(config: &Config) -> Vec<String> {
                 route.id
             ));
         }
-    }
-    let mut per_zone: BTreeMap<&str, usize> = BTreeMap::new();
-    for member in members {
-        *per_zone.entry(&member.zone).or_default() += 1;
     }
     let mut spellings = BTreeMap::new();
     for zone in per_zone.keys() {
