@@ -371,15 +371,21 @@ mod needs_mount {
         assert!(is_full());
         fs::remove_file(&file).unwrap();
         let begun = Instant::now();
+        let pause = |why: &str| {
+            assert!(begun.elapsed() < TIMEOUT, "{why}");
+            std::thread::sleep(Duration::from_millis(10));
+        };
         while !is_full() {
-            assert!(
-                begun.elapsed() < TIMEOUT,
-                "the freed space was not filled again"
-            );
+            // The next write would fit into the page of this file.
+            fs::remove_file(&more).unwrap();
+            pause("the freed space was not filled again");
         }
         disk.relieve().unwrap();
         disk.relieve().unwrap();
-        fs::write(&file, vec![2; 3 << 20]).unwrap();
+        // A process that another test is starting holds the deleted ballast open for a moment.
+        while fs::write(&file, vec![2; 3 << 20]).is_err() {
+            pause("the ballast's space was not freed");
+        }
         disk.fill().unwrap();
         drop(disk);
         assert_eq!(device(), outer);

@@ -186,7 +186,7 @@ mod slow {
     #[ignore = "slow"]
     fn a_node_without_a_replica_forwards_with_last_known_rights() {
         run(async |rng| {
-            let (mut cluster, root) = start(rng, 4, impatient).await;
+            let (mut cluster, root) = start(rng, 5, impatient).await;
             let [replica, other] = create_orders(&root).await;
             grant(&root.keyspace("orders").unwrap(), "a/").await;
             let described = ctl(&cluster, "keyspace describe orders").await;
@@ -198,7 +198,7 @@ mod slow {
             until_reached(&root).await;
             let token = root.authenticate("ann", PASSWORD).await.unwrap();
 
-            for node in (1..=4).filter(|it| ![replica, other].contains(it)) {
+            for node in (1..=5).filter(|it| ![replica, other].contains(it)) {
                 cluster.node_mut(node).kill9();
             }
             for node in [replica, other] {
