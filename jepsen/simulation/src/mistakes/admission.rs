@@ -12,7 +12,7 @@ use holdfast_keyspace::roster::{
     healing,
 };
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, Roster};
-use holdfast_standing::{Action, Application, Event};
+use holdfast_standing::{Action, Application, Event, claims};
 
 use super::{
     disk::{Disk, Entry, GROUPS, Replica, SYSTEM, Volume},
@@ -70,7 +70,14 @@ impl World {
     pub fn join(&mut self, machine: usize, incarnation: u64) -> Outcome {
         let settings = self.machines[machine].settings.clone();
         let request = request(&settings, incarnation, None);
-        self.machines[machine].run = match self.ask_all(&settings, Vec::new(), &request)? {
+        let mut answer = self.ask_all(&settings, Vec::new(), &request)?;
+        if matches!(answer, Err(Application::NotYet(_)))
+            && let Some(peers) = self.members_of_claimant(&settings, incarnation)
+            && let Ok(disk) = self.ask_all(&settings, peers, &request)?
+        {
+            answer = Ok(disk);
+        }
+        self.machines[machine].run = match answer {
             Ok(disk) => return self.restart_with(machine, disk),
             Err(Application::NotYet(why)) => Run::Joining(incarnation, why),
             // A supervisor starts the process again.
@@ -78,6 +85,16 @@ impl World {
             Err(other) => unreachable!("a new node was told {other:?}"),
         };
         Ok(())
+    }
+
+    /// Returns the peer URLs in a roster that is sent to a waiting node, and that counts it as a member.
+    fn members_of_claimant(&self, waiting: &Settings, incarnation: u64) -> Option<Vec<String>> {
+        let is_linked = |it: &Rc<Process>| self.dial(waiting, &it.settings.listens_at).is_some();
+        let senders = self.processes().filter(is_linked);
+        let senders = senders.filter(|it| !it.outward().has_withdrawn());
+        let mut rosters = senders.map(|it| it.roster());
+        let roster = rosters.find(|it| claims(it, &waiting.peer_url, incarnation))?;
+        Some(roster.nodes().map(|it| it.peer_url.clone()).collect())
     }
 
     fn restart_with(&mut self, machine: usize, next: Disk) -> Outcome {

@@ -260,6 +260,16 @@ impl<'a> Operator<'a> {
                 self.take(Step::Empty, &machines[..1])?;
                 return self.resume_all();
             }
+            Step::LoseDiskAndContacts => {
+                self.resume_all()?;
+                let last = self.addresses.len() - 1;
+                self.stop(&[last]);
+                self.working_quorum()?;
+                self.start(last, Volume::default());
+                let gone = self.new_address();
+                self.world.machines[last].settings.join.fill(gone);
+                return self.resume_all();
+            }
             Step::RollBack => self.roll_back()?,
             Step::LiveClone | Step::CloneWithSameUrls | Step::OldClone => {
                 self.clone(step, machines)?

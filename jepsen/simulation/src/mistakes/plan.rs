@@ -22,6 +22,8 @@ pub enum Step {
     ExchangeAddresses,
     /// While all is well, the first chosen machine loses its disk.
     LoseOneDisk,
+    /// Like `LoseOneDisk`, for the last machine. If it has a `--join` list, all nodes in that list are gone.
+    LoseDiskAndContacts,
     /// The machines start with empty data directories, as if their volumes were not mounted.
     Empty,
     /// The machines lose their disks and their addresses at once, as pods do.
@@ -52,7 +54,7 @@ pub enum Step {
 }
 
 /// After these, no node may wait for a person.
-const ORDINARY: [Step; 8] = [
+const ORDINARY: [Step; 9] = [
     Step::Restart,
     Step::Restart,
     Step::Crash,
@@ -61,6 +63,7 @@ const ORDINARY: [Step; 8] = [
     Step::Move,
     Step::ExchangeAddresses,
     Step::LoseOneDisk,
+    Step::LoseDiskAndContacts,
 ];
 
 /// A step that is listed several times is more likely.
