@@ -78,6 +78,8 @@ impl Prober<'_> {
             .discover(false)
             .keyspace(&self.keyspace.name)
             .max_attempts(1)
+            // Each round has new clients, whose ids would push those of the load out of a small retry table.
+            .retry_ids(false)
             .timeout(TIMEOUT)
     }
 

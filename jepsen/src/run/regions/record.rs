@@ -1,5 +1,7 @@
 //! What a run learns besides its history, to judge who had to serve.
 
+use holdfast_client::ErrorKind;
+
 use crate::{
     checker::must_serve::{
         calls::Call,
@@ -33,8 +35,8 @@ impl Record {
     pub fn calls(&self, history: &History) -> Vec<Call> {
         let load = spans(history).into_iter().filter(|span| span.is_load());
         let load = load.filter_map(|span| {
-            let is_served = span.kind() == Kind::Ok || span.is_refused();
             let error = span.completion?.error.clone().unwrap_or_default();
+            let is_served = span.kind() == Kind::Ok || span.is_refused() || is_forgotten(&error);
             Some(Call {
                 what: name(span.op()),
                 keyspace: span.invoke.keyspace,
@@ -47,6 +49,11 @@ impl Record {
         });
         load.chain(self.probes.iter().cloned()).collect()
     }
+}
+
+/// Returns whether a full retry table has dropped the client. Only a keyspace that serves can say so.
+fn is_forgotten(error: &str) -> bool {
+    error.starts_with(&ErrorKind::ClientForgotten(String::new()).to_string())
 }
 
 pub(super) fn now_ns(recorder: &Recorder) -> u64 {
