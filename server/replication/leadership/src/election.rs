@@ -113,6 +113,7 @@ pub(crate) fn conclude(facts: &Facts, mut poll: Poll<'_>) -> (Decision, bool) {
         elections: &poll.states,
         has_failed: &|node, term| has_failed(facts, &poll, node, term),
         fitness: &|node| view.fitness(node),
+        has_stalled_log: &|node| view.has_stalled_log(node),
     };
     (answers.decision(), answers.is_vote_lost(view.me()))
 }
@@ -180,6 +181,7 @@ struct Answers<'a> {
     /// Returns whether the given leader of the given term has failed, so that its leader lease can be ignored.
     has_failed: &'a dyn Fn(NodeId, u64) -> bool,
     fitness: &'a dyn Fn(NodeId) -> Fitness,
+    has_stalled_log: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl Answers<'_> {
@@ -192,6 +194,13 @@ impl Answers<'_> {
     fn is_quorum(&self, counts: impl Fn(&ElectionState) -> bool) -> bool {
         let counts = |node| self.elections.get(&node).is_some_and(&counts);
         self.voters.is_quorum(counts)
+    }
+
+    /// Returns whether a candidate may count on `voter`. With a stalled log it answers polls, but syncs no vote. So it
+    /// counts only if no quorum can do without such a voter.
+    fn can_vote(&self, voter: NodeId) -> bool {
+        let syncs = |node| self.elections.contains_key(&node) && !(self.has_stalled_log)(node);
+        syncs(voter) || !self.voters.is_quorum(syncs)
     }
 
     /// Judges the lease that votes have given to `leader` in `term`.
@@ -252,7 +261,7 @@ impl Answers<'_> {
             if of_voter.ballot.term >= term {
                 return of_voter.ballot.term == term && of_voter.ballot.node == candidate;
             }
-            !(self.has_failed)(voter, term)
+            !(self.has_failed)(voter, term) && self.can_vote(voter)
         };
         !self.voters.is_quorum(may_grant)
     }
@@ -312,7 +321,10 @@ impl Answers<'_> {
 
     /// Returns whether a quorum would vote for this log. A voter refuses a shorter log (Raft paper, section 5.4.1).
     fn can_win(&self, candidate: &ElectionState) -> bool {
-        self.is_quorum(|voter| voter.log_end <= candidate.log_end)
+        self.voters.is_quorum(|voter| {
+            let election = self.elections.get(&voter);
+            election.is_some_and(|it| it.log_end <= candidate.log_end) && self.can_vote(voter)
+        })
     }
 
     /// Returns whether `node` takes no turn, however long another voter needs to win. A leader that stalls or has just

@@ -169,6 +169,12 @@ impl View {
         !self.suspects(node) && self.stalled_for(node) < limits::WELL_STALL_MAX
     }
 
+    /// Returns whether the log of `node` has a long stall.
+    pub(crate) fn has_stalled_log(&self, node: NodeId) -> bool {
+        self.stall(node)
+            .is_some_and(|(part, age)| part == Part::LogSync && age >= limits::WELL_STALL_MAX)
+    }
+
     /// Returns whether `node` works, and did so a moment ago. The stalls of a shared disk never end at exactly the same
     /// time, and the last node to recover must not look like the only stalled one.
     pub(crate) fn works_steadily(&self, node: NodeId) -> bool {

@@ -55,6 +55,7 @@ fn decision_with(
             works: !sick.contains(&node),
             ..Fitness::best(3)
         },
+        has_stalled_log: &|_| false,
     };
     answers.decision()
 }
@@ -84,6 +85,7 @@ fn among_equal_logs_the_order_of_placement_decides_and_a_longer_log_goes_before_
             elections: &answers.iter().copied().collect(),
             has_failed: &|node, _| node == LEADER,
             fitness: &|_| Fitness::best(3),
+            has_stalled_log: &|_| false,
         };
         answers.decision()
     };
@@ -110,6 +112,7 @@ fn groups_whose_logs_are_equal_are_shared_by_the_voters() {
                 elections: &answers.iter().copied().collect(),
                 has_failed: &|node, _| node == LEADER,
                 fitness: &|_| Fitness::best(3),
+                has_stalled_log: &|_| false,
             };
             answers.decision()
         };
@@ -225,6 +228,27 @@ fn no_candidate_waits_for_a_voter_that_only_waits_for_a_lost_election() {
 }
 
 #[test]
+fn no_candidate_counts_on_a_stalled_log_while_a_quorum_has_none() {
+    let judged = |mine, stalled: &[NodeId]| {
+        let answers = Answers {
+            group: GROUP,
+            me: 1,
+            voters: &Voters::new(1..=3),
+            order: &[],
+            elections: &[(1, mine), (2, follower(7)), (LEADER, follower(9))].into(),
+            has_failed: &|node, _| node == LEADER,
+            fitness: &|_| Fitness::best(3),
+            has_stalled_log: &|node| stalled.contains(&node),
+        };
+        (answers.can_win(&mine), answers.is_vote_lost(1))
+    };
+    let candidate = voted_for(1, 6, 7);
+    assert_eq!(judged(candidate, &[]), (true, false));
+    assert_eq!(judged(candidate, &[2]), (false, true));
+    assert_eq!(judged(candidate, &[1, 2]), (true, false), "a shared disk");
+}
+
+#[test]
 fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
     let is_lost = |others: &[(NodeId, ElectionState)], dead: &[NodeId]| {
         let mine = [(1, voted_for(1, 6, 7))];
@@ -236,6 +260,7 @@ fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
             elections: &mine.iter().chain(others).copied().collect(),
             has_failed: &|node, _| dead.contains(&node),
             fitness: &|_| Fitness::best(3),
+            has_stalled_log: &|_| false,
         };
         answers.is_vote_lost(1)
     };
@@ -284,6 +309,7 @@ fn during_a_change_a_candidate_needs_a_majority_of_each_set() {
             elections: &elections.collect(),
             has_failed: &|node, _| node == LEADER,
             fitness: &|_| Fitness::best(3),
+            has_stalled_log: &|_| false,
         };
         answers.decision()
     };
