@@ -89,7 +89,7 @@ impl Damaged {
             }
             sleep(POLL_INTERVAL).await;
         };
-        if self.former_ids.is_empty() || self.former_ids.contains(&id) {
+        if !self.is_new(id) {
             return Ok(Fate::SameId);
         }
         active.must_run(node).await;
@@ -111,6 +111,16 @@ impl Damaged {
         let limit = limit.unwrap_or(REPLACES_WITHIN);
         active.healing().healed(&what, after, limit);
         Ok(Fate::Healed { id, after })
+    }
+
+    /// Returns whether the node reports a member id that it did not have before.
+    pub(super) async fn has_new_id(&self, active: &ActiveFaults) -> bool {
+        let id = active.observer().member_id(self.node).await;
+        id.is_some_and(|id| self.is_new(id))
+    }
+
+    fn is_new(&self, id: u64) -> bool {
+        !self.former_ids.is_empty() && !self.former_ids.contains(&id)
     }
 
     /// Returns the error for a node that has lost acknowledged data but still serves under its old member id. For

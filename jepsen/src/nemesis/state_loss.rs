@@ -156,9 +156,10 @@ async fn forget_among_the_lagging(
     })
     .await;
     let done = match done {
-        // The running nodes have no quorum that could assign a new id, so the victim must not vote or serve yet.
         Ok(done) => match stays_out(active, forgetful).await {
             Ok(Some(_)) => Ok(done),
+            // The lagging nodes are a minority of the nodes, but they can be a quorum of the voters.
+            Ok(None) if victim.has_new_id(active).await => Ok(done),
             Ok(None) => Err(victim.has_kept_its_id(active, &done.to_string())),
             Err(error) => Err(error),
         },
