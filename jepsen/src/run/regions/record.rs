@@ -1,7 +1,5 @@
 //! What a run learns besides its history, to judge who had to serve.
 
-use holdfast_client::ErrorKind;
-
 use crate::{
     checker::must_serve::{
         calls::Call,
@@ -53,9 +51,34 @@ impl Record {
 
 /// Returns whether a full retry table has dropped the client. Only a keyspace that serves can say so.
 fn is_forgotten(error: &str) -> bool {
-    error.starts_with(&ErrorKind::ClientForgotten(String::new()).to_string())
+    error.contains("the client id is not known")
 }
 
 pub(super) fn now_ns(recorder: &Recorder) -> u64 {
     u64::try_from(recorder.elapsed().as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{ClientEvent, What};
+
+    fn is_served(error: &str) -> bool {
+        let event = |kind| ClientEvent::new(1, kind, Op::Increment { key: 0, id: 1 }, None);
+        let failure = ClientEvent {
+            error: Some(error.to_owned()),
+            ..event(Kind::Fail)
+        };
+        let events = [event(Kind::Invoke), failure].map(What::Client);
+        let calls = Record::default().calls(&History::timed((0..).zip(events)));
+        calls[0].error.is_none()
+    }
+
+    #[test]
+    fn a_refusal_by_the_retry_table_is_an_answer_and_a_timeout_is_none() {
+        assert!(is_served(
+            "message: \"holdfast: the client id is not known: it never registered\""
+        ));
+        assert!(!is_served("Timeout expired"));
+    }
 }
