@@ -249,15 +249,6 @@ fn members_are_distinct_and_contain_this_node() {
 }
 
 #[test]
-fn two_nodes_in_each_of_three_zones_get_no_warning() {
-    let mut config = valid();
-    let second = [(4, "zone-a"), (5, "zone-b"), (6, "zone-c")];
-    let second = second.map(|(id, zone)| member(id, zone));
-    config.cluster.members.extend(second);
-    assert_eq!(config.resolve().unwrap().warnings(), Vec::<String>::new());
-}
-
-#[test]
 fn an_even_cluster_and_a_zone_with_half_of_the_nodes_get_warnings() {
     let mut config = valid();
     config.cluster.members.push(member(4, "zone-b"));

@@ -86,3 +86,28 @@ fn memory_warning(config: &Config) -> Option<String> {
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Member;
+
+    fn warnings(zones: &str) -> Vec<String> {
+        let mut config = Config::default();
+        let members = (1..).zip(zones.chars()).map(|(id, zone)| Member {
+            id,
+            zone: zone.to_string(),
+            peer_url: String::new(),
+            client_url: String::new(),
+            name: None,
+        });
+        config.cluster.members = members.collect();
+        member_warnings(&config)
+    }
+
+    #[test]
+    fn an_even_number_needs_no_warning_if_each_zone_has_two_nodes() {
+        assert_eq!(warnings("aabbcc"), Vec::<String>::new());
+        assert!(warnings("aabbcd")[0].contains("use 5 or 7"));
+    }
+}
