@@ -43,7 +43,7 @@ use super::{
     timing::Timing,
     transport::{BoxFuture, PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
-    workarounds::last_shared_at_most,
+    workarounds::{LostGuess, last_shared_at_most},
 };
 use crate::limits;
 
@@ -152,6 +152,7 @@ impl NetworkFactory {
             disk_space: self.disk_space.clone(),
             backoff: self.backoff,
             silences: Silences::new(self.group_id, target, self.append_silence_max),
+            lost_guess: Arc::default(),
             pace: snapshot::Pace {
                 pause: self.backoff.0,
                 pause_max: self.backoff.1,
@@ -190,6 +191,7 @@ pub struct Network {
     disk_space: Arc<DiskSpace>,
     backoff: (Duration, Duration),
     silences: Silences,
+    lost_guess: Arc<Mutex<LostGuess>>,
     pace: snapshot::Pace,
     observer: Observer,
 }
@@ -319,6 +321,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 // would hold the log twice as long. Heartbeats carry the commit too.
                 self.silences.check_none().map_err(Self::rpc_error)?;
             }
+            let lost_guess = first.entries.first().map(|entry| {
+                self.lost_guess.lock().sent(first.prev_log_id, entry.log_id);
+                self.lost_guess.clone()
+            });
             // openraft reads a stream to its end. A former leader's entries would occupy a link that its successor needs.
             let mut deposed = observer.deposed(first.vote.leader_id.term);
             let input = commit_linger::merge_into_next(input, |it| it.entries.is_empty());
@@ -352,7 +358,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 if let Some(sent) = under_way.lock().pop_front() {
                     observer.answered(target, sent, &answer);
                 }
-                answer
+                match &lost_guess {
+                    Some(guess) => answer.map(|it| guess.lock().answered(it)),
+                    None => answer,
+                }
             });
             Ok(answers.boxed())
         })

@@ -6,12 +6,14 @@
 //! | a sole voter that leads as soon as it starts | its election timeout is over ([`lead_if_alone`]) |
 //! | votes that do not wait for openraft's very long lease | the voter's own leader has asked for the election ([`vote_despite_lease`]) |
 //! | a log search of one round trip, with followers of every version | the end of the follower's log is a conflict hint ([`conflict_hint`]) |
+//! | a short search with a follower that was down at the election | the bisection's first match is a conflict ([`LostGuess`]) |
 //! | little memory while a replica catches up | large commands are empty ([`without_command`]) |
 //!
 //! None of this affects safety. No read depends on a lease, votes still compare terms and logs, and a hint only chooses
 //! the next request. The tests state what each function assumes of openraft.
 
 mod log;
+mod lost_guess;
 
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use openraft::{
 pub(super) use self::log::{
     conflict_hint, last_shared_at_most, may_prefetch, synced_end, with_command, without_command,
 };
+pub(super) use self::lost_guess::LostGuess;
 use super::{Ballot, Raft, type_config::TypeConfig};
 
 /// Starts an election without a pre-vote. Returns `false` if this node's vote is no longer `seen`, or does not reach the

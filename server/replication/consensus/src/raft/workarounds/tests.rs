@@ -1,6 +1,9 @@
 //! What the workarounds assume of openraft. No Raft timer fires in these tests, and no lease ends.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU32, Ordering},
+};
 
 use futures_util::{StreamExt, stream};
 use holdfast_proto::{command::command::Op, etcdserverpb::PutRequest, peer};
@@ -12,7 +15,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::raft::{
-    LogStore, NodeId, RaftGroup, Voter,
+    LogStore, NodeId, RaftGroup, TransportError, Voter,
     scripted::{self, AppendAnswers, AppendRequests, Eventual, NEVER, Script, until},
 };
 
@@ -31,6 +34,10 @@ struct Peers {
     /// For each request with entries to node 3: the index before them.
     sent_after: Arc<Mutex<Vec<u64>>>,
     votes_asked: Mutex<Vec<peer::VoteRequest>>,
+    /// Node 3 is down for this many streams.
+    lost_streams: AtomicU32,
+    /// The log of node 3 ends at [`END`], not at [`SHORT_END`].
+    is_current: AtomicBool,
 }
 
 impl Script for Peers {
@@ -42,17 +49,24 @@ impl Script for Peers {
         if to == 2 {
             return Box::pin(std::future::pending());
         }
+        if self.lost_streams.load(Ordering::Relaxed) > 0 {
+            self.lost_streams.fetch_sub(1, Ordering::Relaxed);
+            let why = "it is down".to_owned();
+            return Box::pin(std::future::ready(Err(TransportError::Lost { to, why })));
+        }
         let sent_after = self.sent_after.clone();
+        let is_current = self.is_current.load(Ordering::Relaxed);
+        let end = if is_current { END } else { SHORT_END };
         scripted::answered(requests, move |request| {
             let before = request.prev_log_id.unwrap_or_default();
             let mut sent_after = sent_after.lock();
             sent_after.extend(request.entries.first().map(|_| before.index));
-            if sent_after.iter().any(|index| *index <= SHORT_END.index) {
+            if sent_after.iter().any(|index| *index <= end.index) {
                 return scripted::confirm(request);
             }
             peer::AppendResponse {
                 result: Some(peer::append_response::Result::Conflict(before)),
-                log_end: Some(SHORT_END),
+                log_end: Some(end),
                 ..Default::default()
             }
         })
@@ -254,6 +268,17 @@ async fn a_new_leader_finds_the_end_of_a_shorter_log_with_one_request() {
     assert_eq!(sent_after[..2], [END.index, SHORT_END.index]);
     // The other entries go in three full requests.
     assert_eq!(sent_after.len(), 5, "{sent_after:?}");
+}
+
+#[tokio::test]
+async fn the_log_of_a_follower_that_was_down_at_the_election_is_not_bisected() {
+    let (node, _dir) = Node::follower().await;
+    node.peers.lost_streams.store(2, Ordering::Relaxed);
+    node.peers.is_current.store(true, Ordering::Relaxed);
+    node.win().await;
+    until("a commit", || node.group.committed_index() > END.index).await;
+    let sent_after = node.peers.sent_after.lock();
+    assert_eq!(sent_after[1..], [END.index], "{sent_after:?}");
 }
 
 #[tokio::test]
