@@ -160,6 +160,11 @@ impl Channel {
         }
     }
 
+    /// Returns the keyspace that the host names of the endpoints select for requests that name none.
+    pub(crate) fn selected_keyspace(&self) -> Option<&str> {
+        self.host_names.as_ref()?.keyspace()?.to_str().ok()
+    }
+
     /// Calls gRPC's health service, which needs no user and no keyspace. Returns the metadata of the response.
     pub(crate) async fn check_health(
         &mut self,

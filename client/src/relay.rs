@@ -97,7 +97,7 @@ impl Relay {
         Self {
             core: Arc::new(core),
             callers: Mutex::default(),
-            system: Route::new("system", Prospects::default()),
+            system: Route::new(Some("system"), Prospects::default()),
             read_ahead: Arc::new(Semaphore::new(ALL_READ_AHEAD_BYTES_MAX)),
             wide_calls: Arc::new(Semaphore::new(WIDE_CALLS_MAX)),
         }

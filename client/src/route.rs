@@ -24,6 +24,7 @@ use tokio::{
 
 use crate::{
     breaker::BreakerState,
+    channel::Channel,
     discovery::{DISCOVERY_TIMEOUT, denies_keyspace},
     endpoint::Endpoint,
 };
@@ -126,7 +127,8 @@ impl Prospects {
 /// A relay's knowledge of the nodes for one keyspace.
 #[derive(Debug)]
 pub(crate) struct Route {
-    keyspace: Box<str>,
+    /// `None` for the calls that name no keyspace.
+    keyspace: Option<Box<str>>,
     /// Locked after the cluster's list of endpoints, and before a breaker.
     prospects: Mutex<Prospects>,
     /// For each node with lasting calls: tells them that the keyspace has left it.
@@ -134,12 +136,18 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub(crate) fn new(keyspace: &str, prospects: Prospects) -> Arc<Self> {
+    pub(crate) fn new(keyspace: Option<&str>, prospects: Prospects) -> Arc<Self> {
         Arc::new(Self {
-            keyspace: keyspace.into(),
+            keyspace: keyspace.map(Box::from),
             prospects: Mutex::new(prospects),
             departures: Mutex::default(),
         })
+    }
+
+    /// Returns the name of the keyspace, as far as a relay can know it.
+    fn keyspace<'a>(&'a self, channel: &'a Channel) -> &'a str {
+        let known = self.keyspace.as_deref().or(channel.selected_keyspace());
+        known.unwrap_or("default")
     }
 
     pub(crate) fn prospects(&self) -> MutexGuard<'_, Prospects> {
@@ -156,7 +164,8 @@ impl Route {
     pub(crate) fn outdone(&self, loser: &Endpoint, winner: &Endpoint) {
         let now = Instant::now();
         if loser.url != winner.url && self.prospects().outdone(&loser.url, &winner.url, now) {
-            tracing::info!(keyspace = &*self.keyspace, url = %loser.url, by = %winner.url, "another node has served a call of this node");
+            let channel = loser.channel();
+            tracing::info!(keyspace = self.keyspace(&channel), url = %loser.url, by = %winner.url, "another node has served a call of this node");
         }
     }
 
@@ -191,14 +200,15 @@ impl Route {
     }
 
     async fn ask_one(self: Arc<Self>, endpoint: Arc<Endpoint>) {
-        let answer = denies_keyspace(endpoint.channel(), &self.keyspace);
+        let channel = endpoint.channel();
+        let (keyspace, url) = (self.keyspace(&channel), &*endpoint.url);
+        let answer = denies_keyspace(channel.clone(), keyspace);
         let Ok(Some(denies)) = timeout(DISCOVERY_TIMEOUT, answer).await else {
             return;
         };
         if !self.prospects().answered(&endpoint.url, denies) {
             return;
         }
-        let (keyspace, url) = (&*self.keyspace, &*endpoint.url);
         if denies {
             tracing::warn!(keyspace, url, "a node does not serve a keyspace");
         } else {

@@ -1,9 +1,9 @@
 //! Reports the outcomes of a request's attempts. A client tells the endpoint's circuit breaker. A relay tells it only
 //! whether the node answers, and tells the rest to the [`Route`] of the keyspace.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Call;
 use crate::{cluster::Sent, route::Route, rpc::Rpc, verdict::Fault};
@@ -38,6 +38,17 @@ impl<R: Rpc> Call<'_, R> {
         if let Some(route) = self.route() {
             route.doubt(&sent.to, &self.core.cluster.endpoints());
         }
+    }
+
+    /// Doubts an attempt that has used half of a short deadline. At the deadline, a relay's caller has mostly cancelled
+    /// the call, and nothing would be reported.
+    pub(super) async fn doubt_halfway(&self, sent: &Sent) -> Infallible {
+        let half = self.deadline.saturating_duration_since(Instant::now()) / 2;
+        if self.route().is_some() && half < self.core.policy.slow_after {
+            Box::pin(sleep(half)).await;
+            self.doubt(sent);
+        }
+        std::future::pending().await
     }
 
     /// Reports that a later attempt was answered while one still waited after `slow_after`.

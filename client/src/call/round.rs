@@ -97,6 +97,7 @@ impl<R: Rpc> Call<'_, R> {
             biased;
             outcome = &mut first => return self.ended(outcome, sent),
             reason = self.until_another(&sent, class) => reason,
+            never = self.doubt_halfway(&sent) => match never {},
         };
         self.doubt(&sent);
         if reason == Reason::OutOfTime {

@@ -80,11 +80,13 @@ impl Callers {
         let route = latest.map(|caller| &caller.route);
         match (keyspace, route) {
             (Some(_), Some(route)) => route.clone(),
-            (Some(name), None) => Route::new(name.to_str().unwrap_or(""), Prospects::default()),
+            (Some(name), None) => {
+                Route::new(Some(name.to_str().unwrap_or("")), Prospects::default())
+            }
             // Each user can have another default keyspace. But a new token mostly replaces the last one of its user.
             (None, route) => {
                 let prospects = route.map(|it| it.prospects().clone());
-                Route::new("default", prospects.unwrap_or_default())
+                Route::new(None, prospects.unwrap_or_default())
             }
         }
     }

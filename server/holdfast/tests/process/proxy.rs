@@ -55,9 +55,13 @@ struct Proxy {
 
 /// Returns the command of a proxy for all nodes of a cluster. It prefers node 1.
 fn command(cluster: &Cluster, listen: &str) -> Command {
+    command_in(cluster, listen, "zone-a")
+}
+
+fn command_in(cluster: &Cluster, listen: &str, zone: &str) -> Command {
     let endpoints = Vec::from_iter(cluster.nodes.iter().map(|node| node.client_url()));
     let mut command = holdfast_command();
-    command.args(["proxy", "--listen", listen, "--zone", "zone-a"]);
+    command.args(["proxy", "--listen", listen, "--zone", zone]);
     command.args(["--endpoints", &endpoints.join(",")]);
     command.current_dir(cluster.dir());
     command
@@ -80,8 +84,12 @@ impl Proxy {
     }
 
     fn start_with(cluster: &Cluster, change: impl FnOnce(&mut Command)) -> Self {
+        Self::start_in(cluster, "zone-a", change)
+    }
+
+    fn start_in(cluster: &Cluster, zone: &str, change: impl FnOnce(&mut Command)) -> Self {
         let address = free_address();
-        let mut command = command(cluster, &address.to_string());
+        let mut command = command_in(cluster, &address.to_string(), zone);
         let log = cluster.dir().join(format!("proxy-{}.log", address.port()));
         change(command.stderr(File::create(&log).unwrap()));
         let process = Process(command.spawn().unwrap());

@@ -9,7 +9,7 @@ use holdfast_proto::{
     metadata::KEYSPACE,
     v1::{KeyspaceSettings, SurvivalGoal},
 };
-use holdfast_testing::wait::holds_in;
+use holdfast_testing::{ports::free_address, wait::holds_in};
 use rand::rngs::StdRng;
 
 use super::{Proxy, failover::Writers, next};
@@ -116,6 +116,17 @@ mod slow {
             until("a write with a short deadline", PATIENCE, async || {
                 let put = with_timeout(put_request("k", ""), Duration::from_millis(800));
                 late.kv().put(put).await.map_err(|it| it.to_string())
+            })
+            .await;
+
+            // This proxy knows `orders` only by a host name, and prefers the side that serves `default`.
+            let named = format!("orders.localhost:{}", free_address().port());
+            let by_host = Proxy::start_in(&cluster, "zone-b", |command| {
+                command.args(["--endpoints", &named]);
+            });
+            until("a short write by host name", PATIENCE, async || {
+                let put = with_timeout(put_request("k", ""), Duration::from_millis(800));
+                by_host.kv().put(put).await.map_err(|it| it.to_string())
             })
             .await;
 
