@@ -40,8 +40,8 @@ impl<R: Rpc> Call<'_, R> {
         }
     }
 
-    /// Doubts an attempt that has used half of a short deadline. At the deadline, a relay's caller has mostly cancelled
-    /// the call, and nothing would be reported.
+    /// Reports an attempt that has used half of a short deadline. The deadline itself is too late: a relay's caller
+    /// usually cancels first, and a cancelled call reports nothing.
     pub(super) async fn doubt_halfway(&self, sent: &Sent) -> Infallible {
         let half = self.deadline.saturating_duration_since(Instant::now()) / 2;
         if self.route().is_some() && half < self.core.policy.slow_after {
