@@ -212,9 +212,9 @@ impl Answers<'_> {
         let Some(of_leader) = self.elections.get(&leader) else {
             let is_unreached = |voter| {
                 let election = self.elections.get(&voter);
-                voter == self.me || election.is_some_and(|it| it.ballot.term < term)
+                voter == self.me || election.is_some_and(|it| it.ballot.term != term)
             };
-            // The leader does not answer this voter, and the others of a quorum have never heard of its term.
+            // The leader does not answer this voter. The others of a quorum have never heard of its term, or have left it.
             if self.voters.is_quorum(is_unreached) {
                 return Lease::Void;
             }

@@ -157,9 +157,11 @@ fn a_leader_that_no_majority_suspects_is_not_challenged() {
 }
 
 #[test]
-fn a_silent_leader_whose_term_no_other_voter_knows_is_replaced() {
-    let answers = [(1, follower(7)), (2, voted_for(2, 4, 6))];
-    assert_eq!(decision(1, &answers, &[]), stand(0));
+fn a_silent_leader_whose_term_no_other_voter_is_in_is_replaced() {
+    for term in [4, 6] {
+        let answers = [(1, follower(7)), (2, voted_for(2, term, 6))];
+        assert_eq!(decision(1, &answers, &[]), stand(0), "term {term}");
+    }
 }
 
 #[test]
