@@ -450,7 +450,9 @@ fn given_up_at(began: Instant, pace: Pace) -> Instant {
 /// Returns the pace at which the candidates take turns. A minority that is far away does not slow it down.
 fn pace_of_turns(view: &View) -> Pace {
     let longest = view.pace.round_trip;
-    let of_quorum = view.of_best_quorum(|it| it.round_trip).unwrap_or(longest);
+    // A failed leader may be near and still answer, but the next leader needs a quorum without it.
+    let of_quorum = view.of_best_quorum(|voter| !view.has_failed(voter), |it| it.round_trip);
+    let of_quorum = of_quorum.unwrap_or(longest);
     Pace {
         round_trip: longest.min(of_quorum + limits::CAMPAIGN_TURN_BEYOND_QUORUM_MAX),
         ..view.pace

@@ -121,9 +121,10 @@ impl View {
         };
         let heard = view.others().filter(|voter| !view.suspects(*voter));
         let round_trips = heard.map(|voter| view.condition(voter, |it| it.round_trip));
+        let sync = view.of_best_quorum(|_| true, |it| it.sync);
         view.pace = Pace {
             round_trip: round_trips.max().unwrap_or_default(),
-            sync: view.of_best_quorum(|it| it.sync).unwrap_or_default(),
+            sync: sync.unwrap_or_default(),
             lapse: view.shared_lapse(),
         };
         view
@@ -168,10 +169,15 @@ impl View {
         self.conditions.get(&node).map(part).unwrap_or_default()
     }
 
-    /// Returns the time of the fastest quorum of unsuspected voters. So a slow minority delays nothing.
-    pub(crate) fn of_best_quorum(&self, time: fn(&Condition) -> Duration) -> Option<Duration> {
-        let is_within =
-            |voter, bound| !self.suspects(voter) && self.condition(voter, time) <= bound;
+    /// Returns the time of the fastest quorum of unsuspected voters that satisfy `counts`. So a slow minority delays nothing.
+    pub(crate) fn of_best_quorum(
+        &self,
+        counts: impl Fn(NodeId) -> bool,
+        time: fn(&Condition) -> Duration,
+    ) -> Option<Duration> {
+        let is_within = |voter, bound| {
+            !self.suspects(voter) && self.condition(voter, time) <= bound && counts(voter)
+        };
         let times = self.voters.iter().map(|voter| self.condition(*voter, time));
         times
             .filter(|bound| self.voters.is_quorum(|voter| is_within(voter, *bound)))
