@@ -250,6 +250,8 @@ pub const LINK_PROBE_WAIT_MIN: Duration = Duration::from_secs(1);
 pub const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A link that has carried a probe gets no other for this long. That bounds the traffic to a peer that is slow.
 pub const LINK_PROVEN_FOR: Duration = Duration::from_secs(2);
+/// Longest command that is copied over a blocked link. With its headers, it fits into IPv6's smallest packet.
+pub const BLOCKED_LINK_COPY_BYTES_MAX: usize = KIB as usize;
 /// A node tells its peers unasked when its sync time has changed by this step, in milliseconds.
 pub const SYNC_TOLD_STEP_MS: u32 = 100;
 /// Interval at which a node repeats its condition, unless all is well.

@@ -164,6 +164,13 @@ impl View {
         theirs.weakness(own)
     }
 
+    /// Returns whether another voter is fitter than `leader`, which then hands over as soon as it knows as much.
+    pub fn is_outranked(&self, leader: NodeId) -> bool {
+        let own = self.fitness_as_leader(leader);
+        let mut others = self.voters.iter().filter(|voter| **voter != leader);
+        others.any(|voter| !self.is_arbiter(*voter) && self.fitness(*voter) > own)
+    }
+
     /// Returns whether `node` is not suspected, and has no long stall.
     pub fn works(&self, node: NodeId) -> bool {
         !self.suspects(node) && self.stalled_for(node) < limits::WELL_STALL_MAX

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use holdfast_leadership::View;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     command::{Answer, Command},
@@ -11,7 +12,10 @@ use holdfast_proto::{
 use prost::Message;
 
 use super::{Group, GroupError, copies::Binding, leader_retry::Presumed, write_budget};
-use crate::raft::{Committed, ProposeError, TransportError};
+use crate::{
+    limits,
+    raft::{Committed, NodeId, ProposeError, TransportError},
+};
 
 /// The message with which every version refuses a request of a later version. It must never change.
 pub(super) const UNKNOWN_REQUEST: &str = "the request names no operation";
@@ -47,6 +51,20 @@ pub(super) enum Attempt {
     /// The command may have been appended to the log.
     Unknown,
     Failed(GroupError),
+}
+
+/// Returns whether to send `leader` a copy of a command of this size now. On a link that drops large packets, one such
+/// packet holds up the connection for seconds.
+fn is_worth_a_copy(view: &View, leader: NodeId, bytes: usize) -> bool {
+    if !view.is_blocked(view.me(), leader) {
+        return true;
+    }
+    // The leader must hear of the fault on the same connection, and small copies can add up to a large packet. Its
+    // successor then gets the command.
+    if view.is_outranked(leader) {
+        return false;
+    }
+    bytes <= limits::BLOCKED_LINK_COPY_BYTES_MAX
 }
 
 impl Group {
@@ -122,6 +140,9 @@ impl Group {
             tokio::time::sleep(pause).await;
             if self.leads(leader.node) || self.raft.term() > binding.term {
                 return;
+            }
+            if !is_worth_a_copy(&self.elector.view(), leader.node, offer.command.len()) {
+                continue;
             }
             let copy = self.forwarded(offer, Some(binding));
             if self.transport.forward(leader.node, copy).await.is_ok() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_leadership::Condition;
 use holdfast_proto::peer::forward::Request;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -73,6 +74,10 @@ struct Follower {
 
 impl Follower {
     async fn start() -> Self {
+        Self::writing(put("")).await
+    }
+
+    async fn writing(command: Command) -> Self {
         let (firsts, sent) = mpsc::unbounded_channel();
         let (copies, copied) = mpsc::unbounded_channel();
         let leaders = Leaders {
@@ -88,7 +93,7 @@ impl Follower {
             group,
             sent,
             copied,
-            write: tokio::spawn(async move { writer.propose(put(""), late()).await }),
+            write: tokio::spawn(async move { writer.propose(command, late()).await }),
             log_end: peer::LogId::default(),
             _dir: dir,
         }
@@ -124,6 +129,16 @@ impl Follower {
             ..heartbeat()
         };
         self.group.raft().handle_heartbeat(request).await.unwrap();
+    }
+
+    /// Sets the peers whose links drop large messages.
+    fn find_blocked(&self, blocked: Vec<NodeId>) {
+        let own = Condition {
+            blocked,
+            ..Condition::default()
+        };
+        let conditions = Arc::new([(self.group.node_id, own)].into());
+        self.group.elector.set_conditions(&conditions);
     }
 
     async fn assert_waits(&mut self) {
@@ -193,6 +208,29 @@ async fn a_write_whose_connection_breaks_is_copied_to_the_leader_that_stays() {
     follower.append(OTHER, 1, Some(&copy.command)).await;
     follower.commit(OTHER).await;
     assert_eq!(follower.written_in().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_that_drops_large_messages_gets_only_small_copies_for_a_leader_that_stays() {
+    for (bytes, leader_stays, is_copied) in
+        [(1, true, true), (2_000, true, false), (1, false, false)]
+    {
+        let op = Some(Op::Put(PutRequest {
+            key: "k".repeat(bytes).into(),
+            ..Default::default()
+        }));
+        let mut follower = Follower::writing(Command { op, ..put("") }).await;
+        let arbiters = Vec::from_iter(leader_stays.then_some(NEXT));
+        follower.group.elector.set_preferences(Vec::new(), arbiters);
+        follower.find_blocked(vec![OTHER]);
+        drop(follower.next_sent().await);
+        if !is_copied {
+            tokio::time::sleep(follower.group.raft.pace().settles_within() + MOMENT).await;
+            assert!(follower.copied.is_empty(), "{bytes} bytes were copied");
+            follower.find_blocked(Vec::new());
+        }
+        assert_eq!(now(follower.copied.recv()).await.unwrap().to, OTHER);
+    }
 }
 
 /// Such a leader could be elected again, and append the command then.
