@@ -206,7 +206,8 @@ impl Leadership {
                     });
                 }
                 (Some((cause, wait)), state) => {
-                    *state = doubting(cause, view.now + wait.min(limits::POLL_PAUSE_MAX));
+                    let pause = wait.min(longest_pause(view.pace.round_trip));
+                    *state = doubting(cause, view.now + pause);
                 }
                 (None, state) => {
                     *state = State::Following;
@@ -348,13 +349,12 @@ impl Leadership {
                 Decision::Led(leader) => {
                     // The doubt ends at the next step, if Raft hears that leader.
                     doubt.cause = Cause::Unheard(leader);
-                    // A firewall can block its resignation, so a far leader is polled as often as a near one.
-                    let round_trip = facts.view.condition(leader, |it| it.round_trip);
-                    limits::POLL_PAUSE_MAX
-                        .saturating_sub(round_trip)
-                        .max(limits::STANDSTILL_CHECK_EVERY)
+                    // A firewall can block its resignation.
+                    longest_pause(facts.view.condition(leader, |it| it.round_trip))
                 }
-                Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
+                Decision::ElectionUnderWay => {
+                    pace.settles_within().min(longest_pause(pace.round_trip))
+                }
                 _ => doubt.polls.pause(pace),
             };
             doubt.polls.next = Some(now + pause);
@@ -440,6 +440,14 @@ impl Leadership {
 
 fn doubting(cause: Cause, first_poll: Instant) -> State {
     State::Doubting(Doubt::new(cause, first_poll))
+}
+
+/// Returns the longest pause before a poll that takes `round_trip`. So a far voter learns of a resignation or a lost
+/// election as soon as a near one.
+fn longest_pause(round_trip: Duration) -> Duration {
+    limits::POLL_PAUSE_MAX
+        .saturating_sub(round_trip)
+        .max(limits::STANDSTILL_CHECK_EVERY)
 }
 
 /// Returns when a candidate whose own vote has not reached the disk lets other voters campaign.
