@@ -132,7 +132,7 @@ impl Follower {
     }
 
     /// Sets the peers whose links drop large messages.
-    fn find_blocked(&self, blocked: Vec<NodeId>) {
+    fn set_blocked(&self, blocked: Vec<NodeId>) {
         let own = Condition {
             blocked,
             ..Condition::default()
@@ -222,12 +222,12 @@ async fn a_link_that_drops_large_messages_gets_only_small_copies_for_a_leader_th
         let mut follower = Follower::writing(Command { op, ..put("") }).await;
         let arbiters = Vec::from_iter(leader_stays.then_some(NEXT));
         follower.group.elector.set_preferences(Vec::new(), arbiters);
-        follower.find_blocked(vec![OTHER]);
+        follower.set_blocked(vec![OTHER]);
         drop(follower.next_sent().await);
         if !is_copied {
             tokio::time::sleep(follower.group.raft.pace().settles_within() + MOMENT).await;
             assert!(follower.copied.is_empty(), "{bytes} bytes were copied");
-            follower.find_blocked(Vec::new());
+            follower.set_blocked(Vec::new());
         }
         assert_eq!(now(follower.copied.recv()).await.unwrap().to, OTHER);
     }
