@@ -442,8 +442,8 @@ fn doubting(cause: Cause, first_poll: Instant) -> State {
     State::Doubting(Doubt::new(cause, first_poll))
 }
 
-/// Returns the longest pause before a poll that takes `round_trip`. So a far voter learns of a resignation or a lost
-/// election as soon as a near one.
+/// Returns the longest pause before a poll that takes `round_trip`. So a far voter checks for a resignation or a lost
+/// election about as often as a near one.
 fn longest_pause(round_trip: Duration) -> Duration {
     limits::POLL_PAUSE_MAX
         .saturating_sub(round_trip)
