@@ -63,6 +63,14 @@ fn writes_go_on_in_time_after_a_far_leader_has_lost_its_large_packets() {
     assert!(output.contains(situation), "another run: {output}");
 }
 
+/// The failed leader's small entries still arrive, while each poll of the other voters takes 700 ms.
+#[test]
+fn a_leader_that_goes_on_sending_does_not_delay_the_election_of_its_successor() {
+    let output = simulation("run 6286");
+    let situation = "Mixed [Distance, Starvation, LargePacketsLost, Crash] since 5.751s";
+    assert!(output.contains(situation), "another run: {output}");
+}
+
 #[test]
 fn every_zone_writes_and_reads_in_one_round_trip() {
     assert_eq!(simulation("latency").lines().count(), 1 + 3 * (3 + 5));

@@ -24,6 +24,7 @@ mod committed;
 mod config_change;
 mod election;
 pub(crate) mod election_wire;
+mod entry_hold;
 mod follower_commit;
 mod install;
 mod lease_observer;
@@ -104,6 +105,7 @@ pub(crate) use self::{
     announced::Announced,
     awaited::{Committed, Fate, Wait},
     config_change::MembersError,
+    entry_hold::EntryHold,
     lease_observer::LeaseEvent,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},
@@ -195,6 +197,7 @@ pub struct RaftGroup {
     /// The term of the last vote for itself that this node has begun to write.
     own_vote: watch::Receiver<u64>,
     timing: Arc<timing::Timing>,
+    entry_hold: watch::Sender<Option<EntryHold>>,
     /// Closes when the state machine is dropped.
     machine: watch::Receiver<()>,
     /// Set when this instance of the group may no longer read the log.
@@ -205,7 +208,7 @@ crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
         snapshot_stall_max, snapshot_rate, sending, synced, acked_states, timing, machine, log_left,
-        log, flushed, sync_timer, own_vote, snapshot_term
+        log, flushed, sync_timer, own_vote, snapshot_term, entry_hold
     }
 }
 
@@ -336,6 +339,7 @@ impl RaftGroup {
                 sync_timer,
                 own_vote,
                 timing,
+                entry_hold: watch::Sender::default(),
                 machine: life,
                 log_left,
             })

@@ -94,6 +94,15 @@ pub(crate) fn cause_to_doubt(facts: &Facts) -> Option<(Cause, Duration)> {
     None
 }
 
+/// Returns whether this voter's leader has failed, and the other voters can elect a successor without it.
+pub(crate) fn is_leader_replaceable(facts: &Facts) -> bool {
+    let (view, ballot) = (&facts.view, facts.raft.ballot);
+    ballot.committed
+        && view.voters.contains(&view.me())
+        && view.has_failed(ballot.node)
+        && view.has_quorum_without(ballot.node)
+}
+
 /// Returns whether `leader` has restarted since the last message of this node's leader.
 pub(crate) fn has_restarted(facts: &Facts, leader: NodeId) -> bool {
     let restarted_at = facts.view.condition(leader, |it| it.restarted_at);

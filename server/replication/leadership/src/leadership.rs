@@ -82,6 +82,8 @@ pub struct Leadership {
     campaigns: u32,
     /// A term that this node cannot win. It campaigns in it only because Raft cannot skip a term.
     taken_term: Option<u64>,
+    /// Since when the leader of `ballot` has been replaceable without a break.
+    replaceable_since: Option<Instant>,
     election_timer: ElectionTimer,
     progress: Progress,
     /// The wait after a failed hand-over.
@@ -135,6 +137,15 @@ impl Leadership {
         report
     }
 
+    /// Returns until when new entries of the leader must wait. `facts` must be those of the last step.
+    ///
+    /// A failed leader can go on sending. While the logs grow, each voter finds the others ahead of what it had when it
+    /// asked them, and so does each candidate.
+    pub fn holds_entries_until(&self, facts: &Facts) -> Option<Instant> {
+        let held_for = limits::ENTRIES_HELD_MAX + 2 * facts.view.pace.two_steps();
+        Some(self.replaceable_since? + held_for).filter(|until| facts.view.now < *until)
+    }
+
     /// Returns whether this node leads, but has asked the other voters to replace it.
     pub fn has_resigned(&self) -> bool {
         matches!(&self.state, State::Leading(tenure) if !tenure.wants_to_lead())
@@ -183,6 +194,9 @@ impl Leadership {
             };
         }
         self.progress.measure(facts);
+        let since = self.replaceable_since.filter(|_| still_holds);
+        self.replaceable_since =
+            election::is_leader_replaceable(facts).then(|| since.unwrap_or(view.now));
 
         match &mut self.state {
             State::Leading(tenure) => {

@@ -18,6 +18,9 @@ pub const ELECTION_SETTLES_WITHIN: Duration = Duration::from_millis(120);
 pub const CAMPAIGN_SYNC_MAX: Duration = Duration::from_millis(500);
 /// Longest wait of a campaign for other campaigns on the same node, plus the pace. At the bound: other voters campaign.
 pub const CAMPAIGN_QUEUED_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which a voter holds back the entries of a failed leader, plus twice the pace. In that time another
+/// voter notices the failure, polls and campaigns. At the bound: the voter takes the entries again.
+pub const ENTRIES_HELD_MAX: Duration = Duration::from_secs(1);
 /// Time that each better candidate gets to begin its campaign before the next one does. Four round trips are added.
 pub const CAMPAIGN_TURN_MIN: Duration = Duration::from_millis(60);
 /// Longest time that a voter leaves to each better candidate, plus four round trips. That time doubles with each failed

@@ -20,7 +20,9 @@ use tokio::sync::watch;
 
 pub use self::hand_over::HandOverError;
 use super::admission::Admission;
-use crate::raft::{ElectionState, MessageError, NodeId, PeerTransport, RaftGroup, Voters};
+use crate::raft::{
+    ElectionState, EntryHold, MessageError, NodeId, PeerTransport, RaftGroup, Voters,
+};
 
 /// One replica's part in the choice of its group's leader.
 pub struct Elector {
@@ -85,6 +87,9 @@ impl Elector {
         }
         self.raft.set_pace(facts.view.pace);
         self.raft.set_silent(facts.surroundings.is_silent);
+        let (term, until) = (facts.raft.ballot.term, machine.holds_entries_until(&facts));
+        self.raft
+            .hold_entries(until.map(|until| EntryHold { term, until }));
         self.is_powerless
             .store(facts.is_powerless(), Ordering::Relaxed);
         Stepped {

@@ -10,7 +10,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::{
     RaftGroup,
     codec::{self, DecodeError},
-    election_wire, snapshot, workarounds,
+    election_wire, entry_hold, snapshot, workarounds,
 };
 
 /// Why a message of a peer was not answered.
@@ -85,11 +85,15 @@ impl RaftGroup {
         let running = self.check_running();
         let is_running = running.is_ok();
         // An undecodable request ends the stream, because later requests would leave a gap.
-        let timing = self.timing.clone();
+        let (timing, holds) = (self.timing.clone(), self.entry_hold.subscribe());
         let requests = requests
-            .map(move |request| {
+            .then(move |request| {
                 timing.heard(request.vote.as_ref());
-                codec::append_from_wire(request)
+                let holds = holds.clone();
+                async move {
+                    entry_hold::until_released(holds, &request).await;
+                    codec::append_from_wire(request)
+                }
             })
             .take_while(move |request| {
                 if let Err(e) = request {

@@ -239,6 +239,7 @@ impl Runner {
                 .report(&facts)
                 .settling
                 .then_some("reports an election"),
+            machine.holds_entries_until(&facts).map(|_| "holds entries"),
             facts.is_powerless().then_some("refuses requests"),
             machine
                 .gave_way_lately(self.node.now)
