@@ -212,7 +212,6 @@ impl Node {
             transport: transport.clone(),
             tuning: self.settings.tuning(),
             disk_space: disk_space.clone(),
-            incoming_dir: self.dir.clone(),
             acked_states: Arc::default(),
             version_cache: Arc::default(),
             stall_monitor,

@@ -90,8 +90,7 @@ pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
 /// purging entries that its peer has not acknowledged. So a leader's log may exceed its bounds by the writes of this
 /// period. It covers three slow syncs, and grows while data still reaches the peer.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// How long the receiver of a snapshot may be silent. At the bound: the transfer is interrupted and resumed. A receiver
-/// that makes progress with the installation does not count as silent.
+/// How long the receiver of a snapshot may be silent. At the bound: the transfer is interrupted and resumed.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 /// The interval at which a node saves the log positions that its peers have acknowledged. A crash of all nodes loses
 /// the records of one interval.

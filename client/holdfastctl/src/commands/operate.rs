@@ -32,6 +32,7 @@ use holdfast_client::Client;
 
 pub(super) use self::{
     start_command::StartCommand,
+    waiting::whole_time,
     {notes::Notes, start_command::quote},
 };
 use crate::{

@@ -130,7 +130,11 @@ impl DiskSpace {
 
     /// Counts a proposal that is about to be written. Many proposals may arrive between two measurements.
     pub fn take(&self, bytes: usize) {
-        let bytes = (bytes as u64).saturating_mul(BYTES_ON_DISK_PER_PROPOSED_BYTE);
+        self.take_stored((bytes as u64).saturating_mul(BYTES_ON_DISK_PER_PROPOSED_BYTE));
+    }
+
+    /// Counts bytes that are about to be written once.
+    pub fn take_stored(&self, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         let before = self
             .slack

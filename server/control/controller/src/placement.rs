@@ -91,10 +91,13 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
             placed.changing = status.changing;
             placed.learners = status.learners;
             placed.voters = status.voters;
+            placed.copies = group.raft().copies();
+            // A follower that needs a copy may lack only a few entries, but gets none of them.
+            let needs_copy = |node| placed.copies.iter().any(|it| it.node_id == node);
             placed.lags = status
                 .matched
                 .iter()
-                .filter(|(node, _)| !silent.contains(node))
+                .filter(|(node, _)| !silent.contains(node) && !needs_copy(**node))
                 .filter_map(|(node, matched)| {
                     let entries = status.last_log_index.saturating_sub((*matched)?);
                     Some(peer::Lag {

@@ -67,7 +67,7 @@ pub use choice::{Choice, Load, Placed, choose_voters};
 pub use explain::{Explanation, explain, wanted_voters};
 pub use latency::Latency;
 pub use memory::{Memory, Refusal};
-pub use observed::{Objectives, Observation, Observed, WritesRefused};
+pub use observed::{CopyProgress, Objectives, Observation, Observed, WritesRefused};
 pub use order::election_order;
 pub use plan::plan;
 pub use policy::Policy;

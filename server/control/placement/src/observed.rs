@@ -30,6 +30,8 @@ pub struct Observation {
     /// The number of log entries that each voter and learner is behind, as the leader reports it. A missing node has an
     /// unknown lag and never counts as caught up. The leader itself may be missing.
     pub lag: BTreeMap<NodeId, u64>,
+    /// The copies of the keyspace that the leader sends, by receiver. Those nodes have no known lag.
+    pub copies: BTreeMap<NodeId, CopyProgress>,
     /// The voters that reach fewer voters than the leader does. As leaders they would serve fewer clients.
     pub poorly_linked: BTreeSet<NodeId>,
     /// The voters that have lately committed too slowly as leaders, are short of CPU, or are far from a quorum.
@@ -46,6 +48,19 @@ pub struct Observation {
     pub writes_refused: Option<WritesRefused>,
     /// The keyspace that must confirm the rights of this one's users. `None` if they are served without it.
     pub rights_from: Option<KeyspaceId>,
+}
+
+/// How far a copy of a keyspace has come. The sizes are estimates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyProgress {
+    /// The size of the part that has arrived.
+    pub done_bytes: u64,
+    /// The size of the whole copy.
+    pub total_bytes: u64,
+    /// The mean rate since the copy began.
+    pub bytes_per_second: u64,
+    /// The copy waits until it fits on the receiver's disk.
+    pub lacks_space: bool,
 }
 
 /// Why a keyspace refuses writes that add data.
@@ -79,6 +94,7 @@ impl Observation {
             learners: BTreeSet::new(),
             leader: None,
             lag: BTreeMap::new(),
+            copies: BTreeMap::new(),
             poorly_linked: BTreeSet::new(),
             gave_way: BTreeSet::new(),
             writes_by_zone: BTreeMap::new(),

@@ -63,9 +63,14 @@ pub(crate) fn risks_of(
     };
     let missing = voters.difference(&answering);
     for node in missing.filter(|node| index.state(**node).votes() && !is_blocked(**node)) {
-        risks.push(match observation.lag_of(*node) {
-            Some(_) => format!("voter {node} is far behind the leader"),
-            None => format!("replication to voter {node} does not work; check its peer address"),
+        let lacks_space = observation.copies.get(node).map(|it| it.lacks_space);
+        risks.push(match (lacks_space, observation.lag_of(*node)) {
+            (Some(true), _) => format!("voter {node} has no space for a copy; add disk space"),
+            (Some(false), _) => format!("voter {node} receives a copy"),
+            (None, Some(_)) => format!("voter {node} is far behind the leader"),
+            (None, None) => {
+                format!("replication to voter {node} does not work; check its peer address")
+            }
         });
     }
     if answering.len() < needed {

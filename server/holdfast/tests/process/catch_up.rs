@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use holdfast_proto::v1::Group;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     harness::{Cluster, PATIENCE, run, until},
-    protocol::requests::put_request,
+    protocol::requests::{put_request, succeeds},
     retry_table::{Sender, put},
 };
 
@@ -40,6 +41,41 @@ mod slow {
                 "the log had everything: {group:?}"
             );
             cluster.verify(&history).await;
+        });
+    }
+
+    /// The writes during the snapshot are many times what the log keeps, but smaller than the snapshot.
+    #[test]
+    #[ignore = "slow"]
+    fn one_snapshot_is_enough_under_steady_writes() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |config| {
+                config.raft.log_entries_max = KEPT_ENTRIES;
+                config.limits.snapshot_bytes_per_second_max = 4 << 20;
+            })
+            .await;
+            let leader = cluster.leader().await;
+            let away = cluster.others(leader)[0];
+            let known = cluster.node(away).default_group().await.last_log_index;
+            cluster.node_mut(away).kill9();
+            let (mut kv, mut values) = (cluster.node(leader).kv(), StdRng::seed_from_u64(1));
+            for n in 0..200 {
+                let value: Vec<u8> = (&mut values).random_iter().take(100_000).collect();
+                succeeds(kv.put(put_request(format!("large-{n}"), value))).await;
+            }
+            cluster.node(leader).until_purged(known + 1).await;
+            let load = cluster.load(2).await;
+            cluster.node_mut(away).start();
+            let node = cluster.node(away);
+            let has_snapshot = |group: &Group| group.snapshots_installed > 0;
+            node.until_group("default", has_snapshot).await;
+            let written = cluster.node(leader).default_group().await.last_log_index;
+            node.until_group("default", |group| group.last_log_index >= written)
+                .await;
+            assert_eq!(node.default_group().await.snapshots_installed, 1);
+            load.stop().await.assert_no_failures();
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.same_hash(&[1, 2, 3]).await;
         });
     }
 

@@ -185,8 +185,8 @@ mod slow {
                 log.drop_group(3).await.unwrap();
                 log.close();
                 let incoming = node.data_dir().join("incoming");
-                std::fs::write(incoming.join("group-3.spool"), "left").unwrap();
-                std::fs::write(incoming.join("group-30.spool"), "of another").unwrap();
+                std::fs::create_dir(&incoming).unwrap();
+                std::fs::write(incoming.join("group-3.spool"), "of an older program").unwrap();
                 let database = open_state(node.data_dir());
                 assert_eq!(database.groups(), [1, 2, 3, 4, 5]);
                 database.drop_group(database.group(4).unwrap()).unwrap();
@@ -198,9 +198,7 @@ mod slow {
             for node in &mut cluster.nodes {
                 node.stop().await;
                 assert_eq!(open_state(node.data_dir()).groups(), [1, 2, 4, 5]);
-                let incoming = node.data_dir().join("incoming");
-                assert!(!incoming.join("group-3.spool").exists());
-                assert!(incoming.join("group-30.spool").exists());
+                assert!(!node.data_dir().join("incoming").exists());
                 let listed = std::fs::read_to_string(node.data_dir().join("groups.json")).unwrap();
                 assert!(!listed.contains("extra-3") && listed.contains("extra-4"));
                 let peers = node.read_json("peers.json");

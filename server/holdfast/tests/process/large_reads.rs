@@ -96,11 +96,11 @@ mod slow {
             }
             cluster.node(leader).until_purged(known + 1).await;
             cluster.node_mut(away).start();
-            let incoming = cluster.node(away).data_dir().join("incoming");
+            let client = cluster.stock_client(leader).await;
             until("a snapshot is on its way", PATIENCE, async || {
-                let files = std::fs::read_dir(&incoming).map_err(|e| e.to_string())?;
-                let bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-                ensure(bytes.sum::<u64>() > 0, &"no bytes yet")
+                let overview = client.placement_overview().await;
+                let keyspaces = overview.map_err(|e| e.to_string())?.keyspaces;
+                ensure(keyspaces.iter().any(|it| !it.copies.is_empty()), &"no copy")
             })
             .await;
             let put = put_request("key-000", "");

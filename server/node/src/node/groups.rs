@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -13,8 +12,8 @@ use std::{
 use holdfast_consensus::{
     group::{Group, GroupLimits, Raising, Retention, WriteBudget, keep_log_within},
     raft::{
-        GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate, Tuning,
-        Voter, restore_state,
+        GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate,
+        SnapshotReceiver, Tuning, Voter,
     },
 };
 use holdfast_host::Cause;
@@ -62,16 +61,11 @@ impl Inner {
             assigned,
         } = opened;
         let config = &self.context.config;
-        let incoming_dir = self.incoming_dir();
-        std::fs::create_dir_all(&incoming_dir).map_err(|source| RunError::Directory {
-            path: incoming_dir.clone(),
-            source,
-        })?;
+        self.remove_spool_files()?;
         let snapshot_rate = config.limits.snapshot_bytes_per_second_max;
         let surroundings = Arc::new(Surroundings {
             log: log.clone(),
             database,
-            incoming_dir,
             snapshot_rate: Arc::new(SnapshotRate::new(snapshot_rate)),
             write_budget: WriteBudget::new(limits::WRITE_BUDGET_BYTES_MAX),
             starting: Semaphore::new(limits::GROUPS_STARTING_MAX),
@@ -134,8 +128,15 @@ impl Inner {
         )
     }
 
-    pub(super) fn incoming_dir(&self) -> PathBuf {
-        self.context.data.path().join("incoming")
+    /// Removes the files in which an older program has collected the chunks of snapshots.
+    fn remove_spool_files(&self) -> Result<(), RunError> {
+        let path = self.context.data.path().join("incoming");
+        match std::fs::remove_dir_all(&path) {
+            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+                Err(RunError::Directory { path, source })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the initial voters of a group. All founders must use the same set, so it includes members that have
@@ -211,7 +212,6 @@ impl Inner {
                 snapshot_rate: surroundings.snapshot_rate.clone(),
             },
             disk_space: self.disk_space.clone(),
-            incoming_dir: surroundings.incoming_dir.clone(),
             acked_states: self.context.data.acked().clone(),
             version_cache: self.version_cache.clone(),
             stall_monitor: self.stall_monitor.clone(),
@@ -320,8 +320,7 @@ impl Inner {
         if self.transport.peer_ids().is_empty() {
             return Err(RunError::NothingToRestoreFrom { group, purged });
         }
-        let spool = format!("group-{group}.restore");
-        let spool = surroundings.incoming_dir.join(spool);
+        let mut receiver = SnapshotReceiver::default();
         let why = if differs {
             "is quarantined"
         } else {
@@ -342,16 +341,10 @@ impl Inner {
                 };
                 let restored = match sent {
                     Ok(chunks) => {
-                        let (store, spool) = (store.clone(), spool.clone());
-                        restore_state(
-                            store,
-                            spool,
-                            chunks,
-                            purged,
-                            &self.disk_space,
-                            start.given_up(),
-                        )
-                        .await
+                        let (store, space) = (store.clone(), &self.disk_space);
+                        let restored =
+                            receiver.restore_state(store, chunks, purged, space, start.given_up());
+                        restored.await
                     }
                     Err(e) => {
                         tracing::info!(group, peer, error = %e, "no snapshot from this peer yet");

@@ -73,6 +73,7 @@ impl Inner {
             purged.map_err(|error| RunError::Leave { group: id, error })?;
             tokio::task::block_in_place(|| database.drop_group(store)).map_err(RunError::State)?;
         }
-        tokio::task::block_in_place(|| self.forget_received(groups))
+        tokio::task::block_in_place(|| self.end_quarantine(groups));
+        Ok(())
     }
 }

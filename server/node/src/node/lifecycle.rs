@@ -258,40 +258,21 @@ impl Inner {
         surroundings.database.drop_group((*open.store).clone())
     }
 
-    /// Deletes the remaining files of groups that the log and the database have dropped, and removes the groups from
-    /// `groups.json`.
+    /// Forgets groups that the log and the database have dropped, and removes them from `groups.json`.
     pub(super) fn forget_dropped(
         &self,
         groups: &[GroupId],
         assigned: &mut Assigned,
     ) -> Result<(), RunError> {
-        self.forget_received(groups)?;
+        self.end_quarantine(groups);
         self.context.data.forget_groups(groups)?;
         Ok(assigned.remove(groups)?)
     }
 
-    /// Deletes the received snapshot files of groups, and ends their quarantine.
-    pub(super) fn forget_received(&self, groups: &[GroupId]) -> Result<(), RunError> {
+    /// Ends the quarantine of groups whose replicas are gone.
+    pub(super) fn end_quarantine(&self, groups: &[GroupId]) {
         for group in groups {
             self.context.integrity.quarantined.release(*group);
         }
-        let dir = self.incoming_dir();
-        let io = |source| RunError::Directory {
-            path: dir.clone(),
-            source,
-        };
-        // The directory does not exist until the first group has run.
-        if dir.exists() {
-            for file in std::fs::read_dir(&dir).map_err(io)? {
-                let file = file.map_err(io)?;
-                let name = file.file_name();
-                let of = name.to_str().and_then(|name| name.strip_prefix("group-"));
-                let of = of.and_then(|name| name.split('.').next()?.parse().ok());
-                if of.is_some_and(|id| groups.contains(&id)) {
-                    std::fs::remove_file(file.path()).map_err(io)?;
-                }
-            }
-        }
-        Ok(())
     }
 }

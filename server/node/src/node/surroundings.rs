@@ -1,6 +1,6 @@
 //! The storage and the limits that all groups of a node share.
 
-use std::{path::PathBuf, sync::Arc};
+use std::sync::Arc;
 
 use holdfast_consensus::{group::WriteBudget, raft::SnapshotRate};
 use holdfast_store::state::Database;
@@ -11,7 +11,6 @@ use tokio::sync::Semaphore;
 pub(super) struct Surroundings {
     pub(super) log: Log,
     pub(super) database: Database,
-    pub(super) incoming_dir: PathBuf,
     pub(super) snapshot_rate: Arc<SnapshotRate>,
     pub(super) write_budget: Arc<WriteBudget>,
     /// Limits the groups that start concurrently, because a start uses CPU and disk.

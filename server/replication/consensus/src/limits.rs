@@ -12,7 +12,7 @@ pub mod watch;
 use std::time::Duration;
 
 pub(crate) use holdfast_leadership::limits::*;
-pub(crate) use holdfast_store::limits::{LOAD_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+pub(crate) use holdfast_store::limits::{LOAD_BYTES_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_KEPT_MAX};
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
@@ -182,16 +182,30 @@ pub const PEER_RETRY_MIN: Duration = Duration::from_millis(40);
 pub const PEER_RETRY_MAX: Duration = Duration::from_millis(160);
 /// Most chunks of a snapshot that are sent but not acknowledged. At the bound: the sender waits.
 pub const SNAPSHOT_WINDOW_CHUNKS_MAX: usize = 8;
-/// Most consecutive attempts to resume a snapshot transfer without progress. At the bound: the transfer starts over.
-pub const SNAPSHOT_RESUMES_MAX: u32 = 10;
+/// Most repeated attempts to deliver the first chunk of a snapshot. At the bound: a newer snapshot is taken.
+pub const SNAPSHOT_STARTS_MAX: u32 = 10;
+/// Longest pause before a snapshot is offered again to a receiver that answers, but takes no chunk.
+pub const SNAPSHOT_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The fewest bytes after which the receiver of a snapshot saves its position, for the case of a restart.
+pub const SNAPSHOT_SAVED_EVERY_BYTES_MIN: u64 = 16 * SNAPSHOT_CHUNK_BYTES;
+/// Between two saves, a snapshot grows by at least `1 / SNAPSHOT_SAVED_EVERY_FRACTION`. Each save ends a sorted run.
+pub const SNAPSHOT_SAVED_EVERY_FRACTION: u64 = 16;
+/// First pause after a snapshot has filled the receiver's disk. It doubles with each further one.
+pub const SNAPSHOT_NO_SPACE_PAUSE_MIN: Duration = Duration::from_secs(10);
+/// Longest such pause. After this time, a snapshot is also tried although its estimated size does not fit.
+pub const SNAPSHOT_NO_SPACE_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
 
 // ---- log and disk space -------------------------------------------------------------------------
 
 /// Longest wait for the applied state to become durable before the log is purged. At the bound: the purge is postponed.
 pub const CHECKPOINT_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Factor by which the retained log may grow while a follower receives a snapshot and needs the entries after it. At
-/// the bound: the log is purged, and the follower gets another snapshot.
+/// Factor by which the retained log may grow for a slow follower. At the bound: it gets a snapshot. The entries after a
+/// snapshot are kept beyond that, up to the size of the snapshot.
 pub const LOG_FOR_SNAPSHOTS_FACTOR: u64 = 4;
+/// Most entries that are kept beyond that factor. Each takes 16 bytes of memory. At the bound: the log is purged.
+pub const LOG_AFTER_SNAPSHOT_ENTRIES_MAX: u64 = 2_000_000;
+/// The disk space, besides the reserve, that those entries leave free. At the bound: the log is purged.
+pub const LOG_AFTER_SNAPSHOT_SPARE_BYTES: u64 = 128 << 20;
 /// Interval between two checks of the size of a node's log.
 pub const LOG_BUDGET_INTERVAL: Duration = Duration::from_secs(1);
 /// A log segment is relocated if at most `1 / LOG_VACATE_FRACTION` of it is live. Otherwise the groups that hold it are

@@ -41,6 +41,8 @@ mod silent_followers;
 mod snapshot;
 mod snapshot_rate;
 mod snapshot_receiver;
+mod snapshot_room;
+mod snapshot_sender;
 mod snapshot_transfers;
 mod state_machine;
 mod status;
@@ -71,7 +73,6 @@ mod tests;
 use std::{
     collections::BTreeMap,
     io,
-    path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -82,7 +83,6 @@ use openraft::{
     async_runtime::WatchReceiver,
     errors::{InitializeError, RaftError},
 };
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use holdfast_leadership::{Ballot, ElectionState, LogEnd, Pace, Surroundings, Voters};
@@ -95,7 +95,7 @@ pub use self::{
     messages::MessageError,
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
-    snapshot_receiver::{ReceiveError, restore_state},
+    snapshot_receiver::{ReceiveError, Receiver as SnapshotReceiver},
     state_machine::{LongAnswer, Pin, SharedState, VersionCache},
     status::{KnownLeader, Status},
     transport::{PeerTransport, TransportError},
@@ -140,8 +140,7 @@ pub struct Tuning {
     pub max_payload_entries: u64,
     /// How long a peer may leave the entries that it was sent unacknowledged before its stream is closed.
     pub append_silence_max: Duration,
-    /// How long the receiver of a snapshot may send no acknowledgement, during the transfer and during the
-    /// installation.
+    /// How long the receiver of a snapshot may send no acknowledgement before its stream is opened again.
     pub snapshot_stall_max: Duration,
     /// The limit on the bandwidth of outgoing snapshots. All groups of a node share it.
     pub snapshot_rate: Arc<SnapshotRate>,
@@ -175,16 +174,10 @@ pub struct RaftGroup {
     /// Commands that wait to be batched into one log entry.
     sharing: Arc<propose::Sharing>,
     disk_space: Arc<DiskSpace>,
-    incoming_dir: PathBuf,
-    /// The last installed snapshot. Locked while a snapshot is received, so that only one arrives at a time.
-    receiving: Arc<tokio::sync::Mutex<Option<snapshot_receiver::Received>>>,
-    /// The highest term of a leader that has begun to send a snapshot to this replica.
-    snapshot_term: watch::Sender<u64>,
-    /// The applied index when the group started or last began to receive a snapshot. Once the group is past it, the
-    /// file of a partly received snapshot is obsolete. `None` after that cleanup.
-    spooled_at: Arc<Mutex<Option<u64>>>,
-    /// The snapshot that is being installed.
-    installing: Arc<snapshot_receiver::Installing>,
+    /// Locked while a snapshot is received, so that only one arrives at a time.
+    receiving: Arc<tokio::sync::Mutex<SnapshotReceiver>>,
+    /// The rank of the only stream that may send a snapshot to this replica: its leader's term, and its number.
+    snapshot_stream: watch::Sender<(u64, u64)>,
     snapshot_stall_max: Duration,
     snapshot_rate: Arc<SnapshotRate>,
     /// The snapshots that are being sent to followers.
@@ -206,9 +199,9 @@ pub struct RaftGroup {
 
 crate::thread_safe! {
     RaftGroup {
-        id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
+        id, node_id, raft, shared, leadership, sharing, disk_space, receiving,
         snapshot_stall_max, snapshot_rate, sending, synced, acked_states, timing, machine, log_left,
-        log, flushed, sync_timer, own_vote, snapshot_term, entry_hold
+        log, flushed, sync_timer, own_vote, snapshot_stream, entry_hold
     }
 }
 
@@ -228,8 +221,6 @@ pub struct Parts {
     pub tuning: Tuning,
     /// The free disk space of this node and its peers.
     pub disk_space: Arc<DiskSpace>,
-    /// The directory for the spool files of incoming snapshots.
-    pub incoming_dir: PathBuf,
     /// The votes and entries that other nodes have acknowledged to this node.
     pub acked_states: Arc<AckedStates>,
     /// The cache of the newest version of recently written keys. All groups of the node share it.
@@ -250,7 +241,6 @@ impl RaftGroup {
                 transport,
                 tuning,
                 disk_space,
-                incoming_dir,
                 acked_states,
                 version_cache,
                 stall_monitor,
@@ -288,9 +278,6 @@ impl RaftGroup {
             #[cfg(feature = "planted-bugs")]
             let machine = crate::planted::state::opened(machine, &log, node_id);
             let timing = Arc::new(timing::Timing::new(tuning.clone()));
-            // Use the end of the log: replaying entries at a start does not show that a partly received snapshot is
-            // obsolete.
-            let applied = log.state().last.map_or(0, |last| last.index);
             let synced = Arc::new(synced::Synced::new(node_id));
             let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());
             let (flushed, sync_timer) = (log_store.flushed(), log_store.sync_timer());
@@ -324,11 +311,8 @@ impl RaftGroup {
                 leadership,
                 sharing: Arc::default(),
                 disk_space,
-                incoming_dir,
                 receiving: Arc::default(),
-                snapshot_term: watch::Sender::default(),
-                spooled_at: Arc::new(Mutex::new(Some(applied))),
-                installing: Arc::default(),
+                snapshot_stream: watch::Sender::default(),
                 snapshot_stall_max: tuning.snapshot_stall_max,
                 snapshot_rate: tuning.snapshot_rate,
                 sending,

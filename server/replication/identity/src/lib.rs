@@ -8,7 +8,6 @@
 //!     log/            the shared Raft log, and its owner
 //!     state/          the database with the states of all groups
 //!     groups.json     the groups that the node runs besides those that every node runs
-//!     incoming/       snapshots being received
 //!     set-aside/      the files that the node had before it got its present id
 //!     set-aside-N/    the same for earlier ids
 //! ```

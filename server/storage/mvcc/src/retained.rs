@@ -51,9 +51,23 @@ pub fn snapshot_versions<R: Reader>(
     reader: &R,
     revisions: Revisions,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<R::Error>>> + '_ {
+    snapshot_versions_after(reader, revisions, &[])
+}
+
+/// Returns the records of [`snapshot_versions`] whose keys are above `after`. It reads few of the others.
+pub fn snapshot_versions_after<'a, R: Reader>(
+    reader: &'a R,
+    revisions: Revisions,
+    after: &'a [u8],
+) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<R::Error>>> + 'a {
     let Revisions { current, compact } = revisions;
-    let (start, end) = key::family(key::INDEX);
-    let index = reader.scan(start, end).filter_map(move |item| match item {
+    // The sieve must see all versions of a key.
+    let from = key::version_prefix(after).unwrap_or(after);
+    let scan = |family| {
+        let (start, end) = key::family(family);
+        reader.scan(from.clamp(start, end), end)
+    };
+    let index = scan(key::INDEX).filter_map(move |item| match item {
         Ok((key, value)) => match key::split_index(&key) {
             Ok(revision) if revision.main >= compact && revision.main <= current => {
                 Some(Ok((key, value)))
@@ -63,7 +77,7 @@ pub fn snapshot_versions<R: Reader>(
         },
         Err(error) => Some(Err(StateError::Read(error))),
     });
-    let versions = versions(reader, current, compact).filter(|item| {
+    let versions = sifted(scan(key::VERSIONS), current, compact).filter(|item| {
         let without = planted::omits_tombstones();
         !without
             || !item
@@ -73,6 +87,7 @@ pub fn snapshot_versions<R: Reader>(
     versions
         .chain(index)
         .chain(attachment::snapshot(reader, current))
+        .skip_while(move |item| item.as_ref().is_ok_and(|(key, _)| key <= after))
 }
 
 /// Returns the part of a snapshot that has no versions: metadata, retry table and leases, in key order.

@@ -1,4 +1,4 @@
-//! The state store of a node: the applied state of all its groups, and incoming snapshots.
+//! The state store of a node: the applied state of all its groups.
 //!
 //! [`state`] is the interface. It keeps recent writes in memory and flushes them to an [`engine`]: [`lsm_engine`] by
 //! default, or [`sled_engine`]. This crate knows neither Raft nor the network.
@@ -18,7 +18,6 @@ mod model_tests;
 mod panic_guard;
 mod retry;
 pub mod sled_engine;
-pub mod snapshot_file;
 pub mod state;
 #[cfg(test)]
 mod test_support;

@@ -21,12 +21,9 @@ pub const REQUEST_OVERHEAD_BYTES_MAX: u64 = 512 * KIB;
 
 /// Bytes of records in one chunk of a snapshot, unless one record is larger. At the bound: a new chunk starts.
 pub const SNAPSHOT_CHUNK_BYTES: u64 = MIB;
-/// Bytes of the largest chunk: an almost full chunk, plus the largest record and its encoding. A larger chunk is
-/// refused when appended, and counts as damage when read.
-pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
-    (SNAPSHOT_CHUNK_BYTES + REQUEST_BYTES_CEILING + REQUEST_OVERHEAD_BYTES_MAX) as usize;
-/// Bytes of the id of a snapshot. A longer one is refused.
-pub const SNAPSHOT_ID_BYTES_MAX: usize = 1024;
+/// How long the parts of an interrupted snapshot are kept: its records by the receiver, and its view and the log after it
+/// by the sender. At the bound: the transfer starts over.
+pub const SNAPSHOT_KEPT_MAX: Duration = Duration::from_secs(10 * 60);
 /// The most sorted sequences of a received snapshot's records that are streamed to the engine. At the bound: the
 /// remaining records are collected into batches.
 pub const LOAD_RUNS_MAX: u32 = 8;

@@ -35,6 +35,7 @@ mod generation;
 mod health;
 mod import;
 mod inspect;
+mod intake;
 mod loader;
 mod recent;
 mod salvage;
@@ -51,6 +52,8 @@ mod crash_tests;
 mod database_tests;
 #[cfg(test)]
 mod format_tests;
+#[cfg(test)]
+mod intake_tests;
 #[cfg(test)]
 mod kill_tests;
 #[cfg(test)]
@@ -85,6 +88,7 @@ use self::directory::MovedAside;
 use self::health::Health;
 pub use self::health::StoreFailure;
 pub use self::inspect::{StoredState, engine_of, inspect};
+pub use self::intake::Intake;
 pub use self::loader::{Replacement, Staged};
 pub use self::recent::{NotRecent, Recent};
 pub use self::salvage::{rebuild, salvage};

@@ -3,14 +3,16 @@
 //! The output stays short with many keyspaces. Keyspaces with the same risk share a line, which names only a few of
 //! them. `keyspace list` shows all.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use holdfast_client::proto::v1::{NodeHealth, OverviewResponse, PlacedKeyspace, PlacedNode};
+use holdfast_client::proto::v1::{
+    NodeHealth, OverviewResponse, PlacedKeyspace, PlacedNode, ReplicaCopy,
+};
 use serde_json::{Value, json};
 
 use super::{Row, strip};
 use crate::{
-    commands::{naming, peers},
+    commands::{naming, operate::whole_time, peers},
     exit::Failure,
     output::{self, Screen, id},
 };
@@ -51,6 +53,11 @@ pub(super) fn show(
         screen.line("")?;
         screen.rows(&["node", "complains of"], complaints)?;
     }
+    let copies = copy_rows(&placement.keyspaces);
+    if !copies.is_empty() {
+        screen.line("")?;
+        screen.rows(&["node", "receives"], copies)?;
+    }
     let distances = distances(placement);
     if !distances.is_empty() {
         screen.line("")?;
@@ -85,6 +92,39 @@ fn only_copies(placement: &OverviewResponse) -> BTreeMap<&str, Vec<String>> {
     by_zone
 }
 
+/// Returns a row for each copy that a leader sends.
+fn copy_rows(keyspaces: &[PlacedKeyspace]) -> Vec<[String; 2]> {
+    let rows = keyspaces.iter().flat_map(|keyspace| {
+        let words = |copy| format!("a copy of {}: {}", keyspace.name, copy_progress(copy));
+        let copies = keyspace.copies.iter();
+        copies.map(move |copy| [id(copy.node_id), words(copy)])
+    });
+    rows.collect()
+}
+
+fn copy_progress(copy: &ReplicaCopy) -> String {
+    let size = |bytes: u64| output::size(bytes.cast_signed());
+    let left = copy.total_bytes.saturating_sub(copy.done_bytes);
+    if copy.lacks_space {
+        return format!("waits for {} of disk space", size(left));
+    }
+    // Stay below 100%, because the sizes are estimates.
+    let percent = (100 * copy.done_bytes / copy.total_bytes.max(1)).min(99);
+    let share = format!("{percent}% of {}", size(copy.total_bytes));
+    let Some(seconds) = left.checked_div(copy.bytes_per_second) else {
+        return share;
+    };
+    let (rate, time) = (
+        size(copy.bytes_per_second),
+        whole_time(Duration::from_secs(seconds)),
+    );
+    format!("{share}, {rate}/s, about {time} left")
+}
+
+fn receives_copy(node: &PlacedNode, keyspace: &PlacedKeyspace) -> bool {
+    keyspace.copies.iter().any(|copy| copy.node_id == node.id)
+}
+
 /// Formats the health of a node, as seen by the node that answered the placement request.
 fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
     let is_unreplicated = |keyspace: &PlacedKeyspace| {
@@ -95,6 +135,9 @@ fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
     match node.health() {
         NodeHealth::Unspecified => "unknown".to_owned(),
         NodeHealth::Healthy => "alive".to_owned(),
+        NodeHealth::Sick if keyspaces.iter().any(|it| receives_copy(node, it)) => {
+            "catching up".to_owned()
+        }
         NodeHealth::Sick if keyspaces.iter().any(is_unreplicated) => "not replicating".to_owned(),
         NodeHealth::Sick => "sick".to_owned(),
         NodeHealth::Down => format!("down {}", output::time(node.down_ms)),
@@ -116,10 +159,12 @@ fn node_cells(
         let own = keyspace.lags.iter().filter(|lag| lag.node_id == node.id);
         own.map(|lag| (lag.entries, keyspace.name.as_str()))
     });
-    let lag = match lags.max() {
-        None => String::new(),
-        Some((0, _)) => "0".to_owned(),
-        Some((entries, keyspace)) => format!("{entries} in {keyspace}"),
+    let copied = keyspaces.iter().find(|it| receives_copy(node, it));
+    let lag = match (copied, lags.max()) {
+        (Some(keyspace), _) => format!("all of {}", keyspace.name),
+        (None, None) => String::new(),
+        (None, Some((0, _))) => "0".to_owned(),
+        (None, Some((entries, keyspace))) => format!("{entries} in {keyspace}"),
     };
     [
         node.zone.clone(),
@@ -254,6 +299,15 @@ pub(super) fn json(placement: &OverviewResponse) -> Value {
 }
 
 fn keyspace_json(keyspace: &PlacedKeyspace) -> Value {
+    let copies = keyspace.copies.iter().map(|copy| {
+        json!({
+            "node_id": copy.node_id,
+            "done_bytes": copy.done_bytes,
+            "total_bytes": copy.total_bytes,
+            "bytes_per_second": copy.bytes_per_second,
+            "lacks_space": copy.lacks_space,
+        })
+    });
     json!({
         "name": keyspace.name,
         "group_id": keyspace.group_id,
@@ -264,6 +318,7 @@ fn keyspace_json(keyspace: &PlacedKeyspace) -> Value {
         "learners": keyspace.learners,
         "readers": keyspace.readers,
         "lags": naming::lags(&keyspace.lags),
+        "copies": copies.collect::<Vec<_>>(),
         "risks": keyspace.risks,
     })
 }

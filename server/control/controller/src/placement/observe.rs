@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use holdfast_config::PlacementConfig;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::Reporter;
-use holdfast_placement::{Cluster, Health, Observation, Observed, WritesRefused};
+use holdfast_placement::{Cluster, CopyProgress, Health, Observation, Observed, WritesRefused};
 use holdfast_proto::{peer, v1::Keyspace};
 
 use super::{PlacementPeers, placed_here, topology};
@@ -239,6 +239,16 @@ fn observation(
     let lags = group.lags.iter().map(|lag| (lag.node_id, lag.entries));
     let lags = lags.filter(|(node, _)| is_member(node) && runs.contains(node));
     seen.lag = lags.collect();
+    let copies = group.copies.iter().map(|it| {
+        let progress = CopyProgress {
+            done_bytes: it.done_bytes,
+            total_bytes: it.total_bytes,
+            bytes_per_second: it.bytes_per_second,
+            lacks_space: it.lacks_space,
+        };
+        (it.node_id, progress)
+    });
+    seen.copies = copies.filter(|(node, _)| runs.contains(node)).collect();
     seen
 }
 

@@ -312,6 +312,13 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         node_id: *node_id,
         entries: *entries,
     });
+    let copies = seen.copies.iter().map(|(node_id, it)| v1::ReplicaCopy {
+        node_id: *node_id,
+        done_bytes: it.done_bytes,
+        total_bytes: it.total_bytes,
+        bytes_per_second: it.bytes_per_second,
+        lacks_space: it.lacks_space,
+    });
     let learners = seen.learners.iter();
     let learners = learners.filter(|node| !keyspace.readers.contains(node));
     PlacedKeyspace {
@@ -327,6 +334,7 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         learners: learners.copied().collect(),
         readers: keyspace.readers.clone(),
         lags: lags.collect(),
+        copies: copies.collect(),
         risks,
     }
 }

@@ -410,12 +410,12 @@ async fn a_drop_that_fails_after_its_record_is_in_the_log_is_finished_when_it_is
     let inner = node.inner.clone();
     let groups = [STOPPED, UNDISTURBED].map(assignment).to_vec();
     inner.create_groups(groups).await.unwrap();
-    // A directory in place of the spool file makes the file's removal fail.
-    let in_the_way = inner.incoming_dir().join("group-3.spool");
+    // The list of groups cannot be replaced.
+    let in_the_way = inner.context.data.path().join("groups.json.new");
     std::fs::create_dir(&in_the_way).unwrap();
     for _ in 0..2 {
         let failed = inner.drop_groups(vec![STOPPED]).await.unwrap_err();
-        assert!(failed.to_string().contains("incoming"), "{failed}");
+        assert!(failed.to_string().contains("groups.json"), "{failed}");
     }
     std::fs::remove_dir(in_the_way).unwrap();
     inner.drop_groups(vec![STOPPED, UNDISTURBED]).await.unwrap();

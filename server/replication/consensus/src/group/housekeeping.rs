@@ -45,21 +45,7 @@ fn purge_target(retention: Retention, first: u64, applied: u64, bytes: u64) -> O
     None
 }
 
-/// Lowers the purge `target` to keep the entries after `needed_after`, which a follower needs after its snapshot. Keeps
-/// `target` if the log is already far too long.
-fn target_for_snapshots(
-    retention: Retention,
-    target: u64,
-    needed_after: Option<u64>,
-    held: (u64, u64),
-) -> u64 {
-    match needed_after {
-        Some(index) if !is_far_too_long(retention, held) => target.min(index),
-        _ => target,
-    }
-}
-
-/// Returns whether the log exceeds its retention by so much that it must be purged even if a follower needs it.
+/// Returns whether the log exceeds its retention by so much that it waits for no slow follower.
 fn is_far_too_long(retention: Retention, (entries, bytes): (u64, u64)) -> bool {
     let factor = limits::LOG_FOR_SNAPSHOTS_FACTOR;
     entries > retention.log_entries_max.saturating_mul(factor)
@@ -91,7 +77,7 @@ async fn purge(group: Weak<Group>, retention: Retention) {
             if group.leadership().borrow().stopped.is_some() {
                 return;
             }
-            group.raft.remove_abandoned_spool().await;
+            group.raft.remove_abandoned_snapshot().await;
             group.purge_if_due(retention, is_short).await
         };
         if settled {
@@ -117,6 +103,10 @@ impl Group {
         };
         let first = self.log_bounds().0;
         let live_bytes = self.live_log_bytes();
+        let held = ((applied + 1).saturating_sub(first), live_bytes);
+        let is_urgent = short || is_far_too_long(retention, held);
+        // This also notices the followers that have caught up, so it comes before the next return.
+        let needed_after = self.raft.needed_after(is_urgent);
         let target = purge_target(retention, first, applied, live_bytes);
         let target = target.or_else(|| {
             let worth_it = short && live_bytes > SHORT_LOG_BYTES;
@@ -125,17 +115,12 @@ impl Group {
         let Some(target) = target else {
             return true;
         };
-        let held = ((applied + 1).saturating_sub(first), live_bytes);
-        if short || is_far_too_long(retention, held) {
+        let upto = target.min(needed_after.unwrap_or(target));
+        if is_urgent {
             // Stop waiting for slow followers. A follower that is slower than the clients would block the purge
             // forever.
-            self.raft.leave_behind(target);
+            self.raft.leave_behind(upto);
         }
-        let upto = if short {
-            target
-        } else {
-            target_for_snapshots(retention, target, self.raft.needed_after(), held)
-        };
         if upto < first {
             return false;
         }
@@ -224,15 +209,5 @@ mod tests {
             None,
             "one entry stays"
         );
-    }
-
-    #[test]
-    fn entries_after_a_snapshot_in_transfer_are_kept_up_to_a_bound() {
-        let up_to = |needed_after, held| target_for_snapshots(KEEP, 500, needed_after, held);
-        assert_eq!(up_to(None, (1_500, 0)), 500);
-        assert_eq!(up_to(Some(300), (1_500, 0)), 300);
-        assert_eq!(up_to(Some(900), (1_500, 0)), 500);
-        assert_eq!(up_to(Some(300), (4_001, 0)), 500);
-        assert_eq!(up_to(Some(300), (1_500, (4 << 20) + 1)), 500);
     }
 }

@@ -134,12 +134,10 @@ pub async fn keep_log_within(
             let (Some(group), Some(applied)) = (group, applied) else {
                 continue;
             };
-            let mut upto = upto.min(applied);
-            if over_bytes < (limits::LOG_FOR_SNAPSHOTS_FACTOR - 1) * budget_bytes {
-                // Keep the entries after a snapshot that is being sent. Otherwise the follower would need another
-                // snapshot.
-                upto = upto.min(group.raft.needed_after().unwrap_or(upto));
-            } else {
+            let is_urgent = over_bytes >= (limits::LOG_FOR_SNAPSHOTS_FACTOR - 1) * budget_bytes;
+            let needed_after = group.raft.needed_after(is_urgent);
+            let upto = upto.min(applied).min(needed_after.unwrap_or(upto));
+            if is_urgent {
                 group.raft.leave_behind(upto);
             }
             if upto < group.log_bounds().0 {

@@ -119,7 +119,7 @@ async fn group_with(
     retention: Retention,
 ) -> Arc<Group> {
     let (store, quiet) = (scripted::open_state(state), scripted::quiet());
-    let raft = scripted::start(id, log, store, network.clone(), quiet, state).await;
+    let raft = scripted::start(id, log, store, network.clone(), quiet).await;
     let limits = GroupLimits {
         proposals_in_flight_max: 16,
         proposals_in_flight_bytes_max: 1 << 20,

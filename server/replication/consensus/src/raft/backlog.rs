@@ -28,7 +28,7 @@ impl RaftGroup {
             appended,
             uncommitted_bytes: self.log.bytes_of(committed + 1..appended + 1),
             arrived: self.sending.chunks_stored(),
-            sends_snapshot: self.sending.needs_after().is_some(),
+            sends_snapshot: self.sending.is_moving(),
         }
     }
 

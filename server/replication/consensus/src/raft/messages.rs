@@ -158,6 +158,7 @@ impl RaftGroup {
         };
         let chunks = tokio_stream::wrappers::ReceiverStream::new(snapshot::read_chunks(
             live.into(),
+            snapshot::Position::default(),
             self.snapshot_rate.clone(),
         ));
         Ok(futures_util::stream::once(std::future::ready(Ok(first))).chain(chunks))

@@ -37,8 +37,9 @@ use super::{
     },
     commit_linger,
     log_store::Flushed,
-    snapshot::{self, SnapshotData},
+    snapshot::SnapshotData,
     snapshot_rate::SnapshotRate,
+    snapshot_sender,
     snapshot_transfers::Sending,
     timing::Timing,
     transport::{BoxFuture, PeerTransport, TransportError},
@@ -153,7 +154,7 @@ impl NetworkFactory {
             backoff: self.backoff,
             silences: Silences::new(self.group_id, target, self.append_silence_max),
             lost_guess: Arc::default(),
-            pace: snapshot::Pace {
+            pace: snapshot_sender::Pace {
                 pause: self.backoff.0,
                 pause_max: self.backoff.1,
                 stall_max: self.snapshot_stall_max,
@@ -192,7 +193,7 @@ pub struct Network {
     backoff: (Duration, Duration),
     silences: Silences,
     lost_guess: Arc<Mutex<LostGuess>>,
-    pace: snapshot::Pace,
+    pace: snapshot_sender::Pace,
     observer: Observer,
 }
 
@@ -391,21 +392,20 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let transfer = self.observer.sending.begin(self.target, index);
-        let send = snapshot::send(
+        let tracker = self.observer.sending.begin(self.target, index);
+        let send = snapshot_sender::send(
             self.transport.as_ref(),
             self.group_id,
-            self.target,
             vote,
             snapshot,
             &self.pace,
-            || transfer.progressed(),
+            &tracker,
         );
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             answer = send => match answer {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
-                Err(snapshot::SendError::Transport(e)) => Err(Self::rpc_error(e).into()),
+                Err(snapshot_sender::SendError::Transport(e)) => Err(Self::rpc_error(e).into()),
                 Err(e) => Err(StreamingError::Network(NetworkError::new(&e))),
             },
         }

@@ -1,9 +1,11 @@
 //! Purges the log behind the durable state.
 
+use std::time::Instant;
+
 use holdfast_planted::planted;
 use openraft::metrics::WaitError;
 
-use super::RaftGroup;
+use super::{RaftGroup, snapshot_transfers::Need};
 use crate::limits;
 
 /// Why the log was not purged.
@@ -21,10 +23,31 @@ fn stopped(why: impl ToString) -> PurgeError {
     PurgeError::Stopped(why.to_string())
 }
 
+/// Returns whether a log that is far too long should still keep these entries for `need`.
+fn is_cheaper_than_another_snapshot(need: Need, entries: u64, bytes: u64) -> bool {
+    bytes <= need.snapshot_bytes && entries <= limits::LOG_AFTER_SNAPSHOT_ENTRIES_MAX
+}
+
 impl RaftGroup {
-    /// Returns the lowest index of the snapshots that are being sent. Their receivers need the log after that index.
-    pub fn needed_after(&self) -> Option<u64> {
-        self.sending.needs_after()
+    /// Returns the lowest index after which the log must keep its entries, because a follower needs them after its
+    /// snapshot. A log that `is_far_too_long` keeps them only while they are smaller than the snapshot, and fit.
+    pub fn needed_after(&self, is_far_too_long: bool) -> Option<u64> {
+        if !self.sending.is_active() {
+            return None;
+        }
+        let status = self.status();
+        let last = status.last_log_index;
+        let has_space = self.disk_space.fits(limits::LOG_AFTER_SNAPSHOT_SPARE_BYTES);
+        let is_affordable = |need: &Need| {
+            let bytes = self.log.bytes_of(need.after + 1..last + 1);
+            has_space
+                && is_cheaper_than_another_snapshot(*need, last.saturating_sub(need.after), bytes)
+        };
+        let needs = self.sending.needs(&status.matched, last, Instant::now());
+        let kept = needs
+            .iter()
+            .filter(|need| !is_far_too_long || is_affordable(need));
+        kept.map(|need| need.after).min()
     }
 
     /// Lets no slow follower delay a purge up to `index`. It gets a snapshot instead of those entries.

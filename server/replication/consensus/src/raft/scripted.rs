@@ -232,7 +232,6 @@ pub(crate) async fn start(
     store: Arc<StateStore>,
     transport: Arc<dyn PeerTransport>,
     tuning: Tuning,
-    incoming_dir: &Path,
 ) -> RaftGroup {
     let started = RaftGroup::start(Parts {
         group_id,
@@ -242,7 +241,6 @@ pub(crate) async fn start(
         transport,
         tuning,
         disk_space: Arc::new(DiskSpace::new(0)),
-        incoming_dir: incoming_dir.to_path_buf(),
         acked_states: Arc::default(),
         version_cache: Arc::default(),
         stall_monitor: Arc::default(),
@@ -258,7 +256,7 @@ pub(crate) async fn leader(
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(&dir.path().join("log"));
     let store = open_state(&dir.path().join("state"));
-    let raft = start(1, &log, store, peers, tuning, dir.path()).await;
+    let raft = start(1, &log, store, peers, tuning).await;
     let voters: BTreeMap<_, _> = (1..=3).map(|id| (id, Voter::default())).collect();
     raft.initialize(voters).await.unwrap();
     until_led(&raft, 1).await;

@@ -1,29 +1,34 @@
-//! Receives a snapshot: writes its chunks to a spool file, then installs it.
+//! Receives a snapshot: writes its chunks into a new generation of the store, and then installs that.
 //!
-//! The installation continues if the stream breaks. The sender then opens another stream for the same snapshot and
-//! waits for the same installation. While that makes progress, the receiver keeps acknowledging the last chunk. Its
-//! final acknowledgement reports that the snapshot is installed.
+//! What has arrived outlasts a broken stream, and most of it outlasts a restart. The sender opens another stream for the
+//! same snapshot, and learns where to go on. The last chunk is acknowledged when the snapshot is installed.
 
-use std::{path::PathBuf, sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use holdfast_host::disk_space::DiskSpace;
-use holdfast_proto::peer;
-use holdfast_store::{
-    snapshot_file::{SnapshotFile, SnapshotFileError},
-    state::StateStore,
-};
-use parking_lot::Mutex;
+use holdfast_mvcc::Write;
+use holdfast_planted::planted;
+use holdfast_proto::{peer, snapshot as wire};
+use holdfast_store::state::{Intake, Staged, StateError, StateStore};
+use prost::Message;
 use tokio::sync::mpsc;
 
 use super::{
     RaftGroup,
     codec::{DecodeError, vote_from_wire, vote_to_wire},
-    snapshot::{InstallProgress, SnapshotData},
+    snapshot_room::Room,
     state_machine::decode_applied,
     transport::BoxStream,
 };
 use crate::limits;
+
+/// The interval at which a receiver without space looks at its disk.
+const SPACE_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Why a snapshot was not received.
 #[derive(Debug, thiserror::Error)]
@@ -37,9 +42,14 @@ pub enum ReceiveError {
     /// The sender stopped before the last chunk. The received chunks are kept, so that the transfer can resume.
     #[error("the sender stopped after chunk {0}")]
     Incomplete(u64),
-    /// Writing the spool file failed, because of a disk error or a chunk that is out of order.
-    #[error("spooling the snapshot: {0}")]
-    Spool(#[from] SnapshotFileError),
+    /// A chunk arrived out of order, and was not stored.
+    #[error("expected chunk {expected}, but got chunk {found}")]
+    OutOfOrder {
+        /// The number of the chunk that is needed next.
+        expected: u64,
+        /// The number of the chunk that arrived.
+        found: u64,
+    },
     /// The snapshot ends before the log begins.
     #[error("the snapshot is at index {index}, the log begins after {index_min}")]
     TooOld {
@@ -48,229 +58,382 @@ pub enum ReceiveError {
         /// Last index that the log has purged.
         index_min: u64,
     },
-    /// The snapshot would fill the disk, which would stop the whole node. The received chunks are removed.
+    /// The snapshot would fill the disk, which would stop the whole node.
     #[error(
         "not enough disk space for a snapshot of at least {0} bytes; it is sent again when there is space"
     )]
     NoSpace(u64),
     /// The snapshot could not be loaded into the state store.
     #[error("loading the snapshot: {0}")]
-    Load(std::io::Error),
+    Load(#[from] StateError),
     /// The group has stopped on this node.
     #[error("the group has stopped on this node: {0}")]
     Stopped(String),
-    /// A later leader has begun to send a snapshot.
-    #[error("a later leader sends a snapshot")]
+    /// The same or a later leader has opened another stream.
+    #[error("a later stream sends a snapshot")]
     Overtaken,
     /// The group was dropped or the node is stopping, so the snapshot is no longer needed.
     #[error("the group is no longer needed on this node")]
     GivenUp,
 }
 
-impl RaftGroup {
-    /// Receives a snapshot, or the rest of an interrupted one, and installs it. Sends the number of the next needed
-    /// chunk to `acks`: at the start, and whenever a chunk has reached the disk.
-    pub async fn receive_snapshot(
-        &self,
-        header: peer::SnapshotHeader,
-        mut chunks: BoxStream<peer::SnapshotChunk>,
-        acks: mpsc::Sender<peer::SnapshotAck>,
+/// What a replica remembers from one stream of a snapshot to the next.
+#[derive(Default)]
+pub struct Receiver {
+    room: Room,
+    partial: Option<Partial>,
+    /// The end of the log when the last stream began.
+    log_end: u64,
+    /// The id of the snapshot that was installed last, and the final acknowledgement for its sender.
+    installed: Option<(String, peer::SnapshotAck)>,
+}
+
+/// The part of a snapshot that has arrived.
+struct Partial {
+    id: String,
+    /// `None` before the first chunk.
+    intake: Option<Intake>,
+    next_seq: u64,
+    bytes: u64,
+    unsaved_bytes: u64,
+}
+
+/// The result of storing a chunk.
+enum Stored {
+    Part(Partial),
+    Whole(Staged),
+}
+
+impl Partial {
+    /// Returns what the store has of the snapshot `id` from before a restart, which is mostly nothing. Blocks on I/O.
+    fn open(store: &StateStore, id: String) -> Result<Self, StateError> {
+        let decode = |note: &Bytes| {
+            let mut note = note.clone();
+            let position = (note.try_get_u64().ok()?, note.try_get_u64().ok()?);
+            (note == id.as_bytes()).then_some(position)
+        };
+        let resumed = store.resume_intake(|note| decode(note).is_some())?;
+        let (intake, note) = resumed.unzip();
+        let (next_seq, bytes) = note.as_ref().and_then(decode).unwrap_or_default();
+        Ok(Self {
+            id,
+            intake,
+            next_seq,
+            bytes,
+            unsaved_bytes: 0,
+        })
+    }
+
+    /// Returns the note from which [`Self::open`] learns the position.
+    fn note(&self) -> Bytes {
+        let mut note = BytesMut::new();
+        note.put_u64(self.next_seq);
+        note.put_u64(self.bytes);
+        note.put_slice(self.id.as_bytes());
+        note.freeze()
+    }
+
+    /// Writes the next chunk to the store. Blocks on I/O.
+    fn store(
+        mut self,
+        store: &StateStore,
+        chunk: peer::SnapshotChunk,
+        applied_record: Bytes,
+    ) -> Result<Stored, ReceiveError> {
+        let bytes = chunk.data.len() as u64;
+        let decoded = wire::Chunk::decode(chunk.data);
+        let records = decoded
+            .map_err(|e| DecodeError::new("snapshot chunk", e))?
+            .records;
+        let writes = records.into_iter().map(|record| Write {
+            key: record.key,
+            value: Some(record.value),
+        });
+        let is_lost = || {
+            planted!(VoterBeforeCaughtUp => return store.applied_record().is_none());
+            false
+        };
+        let intake = self.intake.take();
+        let mut intake = intake.map_or_else(|| store.begin_intake(), Ok)?;
+        if !is_lost() {
+            intake.write(writes.collect())?;
+        }
+        if chunk.last {
+            let index = index_of(&applied_record)?;
+            return Ok(Stored::Whole(intake.finish(index, applied_record)?));
+        }
+        self.next_seq += 1;
+        self.bytes += bytes;
+        self.unsaved_bytes += bytes;
+        let share = self.bytes / limits::SNAPSHOT_SAVED_EVERY_FRACTION;
+        if self.unsaved_bytes >= share.max(limits::SNAPSHOT_SAVED_EVERY_BYTES_MIN) {
+            intake.save(self.note())?;
+            self.unsaved_bytes = 0;
+        }
+        self.intake = Some(intake);
+        Ok(Stored::Part(self))
+    }
+}
+
+/// One stream of a snapshot.
+struct Stream<'a> {
+    header: peer::SnapshotHeader,
+    chunks: BoxStream<peer::SnapshotChunk>,
+    /// `None` if the sender waits for no acknowledgements.
+    acks: Option<&'a mpsc::Sender<peer::SnapshotAck>>,
+    store: &'a StateStore,
+    disk_space: &'a DiskSpace,
+    /// How long the stream waits for disk space.
+    space_wait_max: Duration,
+}
+
+impl Stream<'_> {
+    async fn send(&mut self, ack: peer::SnapshotAck) -> Result<(), ReceiveError> {
+        let (Some(acks), next_seq) = (self.acks, ack.next_seq) else {
+            return Ok(());
+        };
+        let sent = acks.send(ack).await;
+        sent.map_err(|_| ReceiveError::Incomplete(next_seq))
+    }
+
+    /// Returns the next chunk, which must be whole and have the number `expected`.
+    async fn next(&mut self, expected: u64) -> Result<peer::SnapshotChunk, ReceiveError> {
+        let chunk = self.chunks.next().await;
+        let chunk = chunk.ok_or(ReceiveError::Incomplete(expected))?;
+        let found = chunk.seq;
+        if crc32c::crc32c(&chunk.data) != chunk.crc32c {
+            return Err(ReceiveError::Damaged(found));
+        }
+        if found != expected {
+            return Err(ReceiveError::OutOfOrder { expected, found });
+        }
+        Ok(chunk)
+    }
+
+    /// Waits until the disk can take `chunk` and those after it. Tells the sender at once if it cannot.
+    async fn until_room(
+        &mut self,
+        room: &mut Room,
+        chunk: &peer::SnapshotChunk,
     ) -> Result<(), ReceiveError> {
-        let vote = vote_from_wire(header.vote)?;
-        // Refuse an undecodable snapshot header before any chunk is transferred.
-        decode_applied(&header.applied_record)?;
-        let id = header.snapshot_id;
-        let term = vote.leader_id.term;
-        self.snapshot_term
-            .send_modify(|highest| *highest = term.max(*highest));
-        // One transfer at a time: a sender that reconnects waits for its old stream to end.
-        let lock = self.receiving.lock();
-        let mut received = self
-            .with_repeated_acks(&id, header.chunks, &acks, lock)
-            .await;
-        if let Some(received) = received.as_ref().filter(|received| received.id == id) {
-            return send_ack(&acks, received.ack).await;
+        let bytes = chunk.total_bytes.saturating_sub(chunk.done_bytes);
+        let disk_space = self.disk_space;
+        let mut admits = || room.admits(disk_space.fits(bytes), Instant::now());
+        if chunk.last || (chunk.total_bytes > 0 && is_small(chunk.total_bytes)) || admits() {
+            return Ok(());
         }
-        let path = self.spool_path();
-        let spool_id = id.clone();
-        *self.spooled_at.lock() = Some(self.applied_index());
-        let mut spool = blocking(move || SnapshotFile::open_or_resume(&path, &spool_id)).await?;
-        send_ack(&acks, due(spool.next_seq())).await?;
-        if header.chunks == 0 || header.chunks != spool.next_seq() {
-            let given_up = self.until_transfer_is_useless(term);
-            spool =
-                spool_chunks(spool, &mut chunks, Some(&acks), &self.disk_space, given_up).await?;
-        }
-        let spool = fitting(spool, &self.disk_space)?;
-        let chunks = spool.next_seq();
-        let progress = Arc::new(InstallProgress::default());
-        *self.installing.0.lock() = Some((id.clone(), progress.clone()));
-        let install = self.install(vote, spool, header.applied_record, progress);
-        let answer = self.with_repeated_acks(&id, chunks, &acks, install).await;
-        *self.installing.0.lock() = None;
-        let ack = peer::SnapshotAck {
-            next_seq: chunks,
-            vote: Some(vote_to_wire(&answer?)),
-            done: true,
+        let refusal = peer::SnapshotAck {
+            lacks_space: true,
+            ..due(chunk.seq)
         };
-        // Record the result before sending it, because a disconnected sender may come back to ask for it.
-        *received = Some(Received { id, ack });
-        send_ack(&acks, ack).await
-    }
-
-    /// Waits until the transfer from the leader of `term` must end. The connection of a lost leader can stay open for long,
-    /// and its successor may need this replica for a quorum.
-    async fn until_transfer_is_useless(&self, term: u64) -> ReceiveError {
-        let mut highest = self.snapshot_term.subscribe();
-        tokio::select! {
-            why = self.has_stopped() => ReceiveError::Stopped(why),
-            _ = highest.wait_for(|highest| *highest > term) => ReceiveError::Overtaken,
+        self.send(refusal).await?;
+        let until = Instant::now() + self.space_wait_max;
+        while Instant::now() < until {
+            tokio::time::sleep(SPACE_CHECK_EVERY).await;
+            if admits() {
+                return Ok(());
+            }
         }
+        Err(ReceiveError::NoSpace(bytes))
     }
+}
 
-    fn spool_path(&self) -> PathBuf {
-        self.incoming_dir.join(format!("group-{}.spool", self.id))
-    }
-
-    fn applied_index(&self) -> u64 {
-        self.shared.read().0.index.unwrap_or(0)
-    }
-
-    /// Removes the spool file of an interrupted snapshot once the group has advanced without it. No sender resumes such
-    /// a transfer.
-    pub async fn remove_abandoned_spool(&self) {
-        let spooled_at = *self.spooled_at.lock();
-        if spooled_at.is_none_or(|index| self.applied_index() <= index) {
-            return;
-        }
-        // Keep the spool file while a transfer is using it.
-        let Ok(_receiving) = self.receiving.try_lock() else {
-            return;
-        };
-        *self.spooled_at.lock() = None;
-        let path = self.spool_path();
-        let removed = holdfast_host::task::spawn_blocking(move || std::fs::remove_file(path)).await;
-        if let Ok(Ok(())) = removed {
-            tracing::info!(group = self.id, "removed an incomplete snapshot");
-        }
-    }
-
-    /// Waits for `done`. While the installation of snapshot `id` makes progress, acknowledges all its `chunks` again at
-    /// intervals, so that the sender does not time out. Sends nothing for a stalled installation or another snapshot.
-    async fn with_repeated_acks<T>(
-        &self,
-        id: &str,
-        chunks: u64,
-        acks: &mpsc::Sender<peer::SnapshotAck>,
-        done: impl Future<Output = T>,
-    ) -> T {
-        let mut done = std::pin::pin!(done);
-        let every = self.snapshot_stall_max / ACKS_PER_TIMEOUT;
-        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + every, every);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut seen = (None, Instant::now());
+impl Receiver {
+    /// Stores the chunks of a stream. If `given_up` resolves, fails with its error between two chunks.
+    async fn take(
+        &mut self,
+        mut stream: Stream<'_>,
+        given_up: impl Future<Output = ReceiveError>,
+    ) -> Result<Staged, ReceiveError> {
+        let mut given_up = std::pin::pin!(given_up);
+        unless(&mut given_up, std::future::ready(Ok(()))).await?;
+        let (mut ack, mut is_first) = (self.open(stream.store, &stream.header).await?, true);
         loop {
-            tokio::select! {
-                done = &mut done => return done,
-                _ = ticks.tick() => {
-                    let steps = self.installing.steps(id);
-                    if steps != seen.0 {
-                        seen = (steps, Instant::now());
-                    }
-                    if steps.is_some() && seen.1.elapsed() < self.snapshot_stall_max {
-                        // A failed send is harmless: the installation continues, and the sender reconnects.
-                        let _ = acks.try_send(due(chunks));
-                    }
+            let next = async {
+                let expected = ack.next_seq;
+                stream.send(ack).await?;
+                let chunk = stream.next(expected).await?;
+                if std::mem::take(&mut is_first) {
+                    stream.until_room(&mut self.room, &chunk).await?;
+                }
+                Ok(chunk)
+            };
+            let chunk = unless(&mut given_up, next).await?;
+            let bytes = self.partial.as_ref().map_or(0, |it| it.bytes);
+            if !is_small(bytes) && stream.disk_space.is_short() {
+                self.room.overflowed(Instant::now());
+                self.discard().await;
+                return Err(ReceiveError::NoSpace(bytes));
+            }
+            stream.disk_space.take_stored(chunk.data.len() as u64);
+            ack = due(chunk.seq + 1);
+            let partial = self.partial.take().expect("a stream has opened it");
+            let (store, record) = (stream.store.clone(), stream.header.applied_record.clone());
+            match blocking(move || partial.store(&store, chunk, record)).await? {
+                Stored::Part(partial) => self.partial = Some(partial),
+                Stored::Whole(staged) => {
+                    self.room = Room::default();
+                    return Ok(staged);
                 }
             }
         }
     }
+
+    /// Finds what has arrived of a snapshot, and removes the parts of others. Returns where to go on.
+    async fn open(
+        &mut self,
+        store: &StateStore,
+        header: &peer::SnapshotHeader,
+    ) -> Result<peer::SnapshotAck, ReceiveError> {
+        let (store, id) = (store.clone(), header.snapshot_id.clone());
+        let partial = match self.partial.take_if(|it| it.id == id) {
+            Some(partial) => partial,
+            None => {
+                self.discard().await;
+                blocking(move || Partial::open(&store, id)).await?
+            }
+        };
+        let last_key = partial.intake.as_ref().map(|it| it.last_key().clone());
+        Ok(peer::SnapshotAck {
+            last_key: last_key.unwrap_or_default(),
+            ..due(self.partial.insert(partial).next_seq)
+        })
+    }
+
+    /// Removes the part of a snapshot that has arrived. Returns whether there was one.
+    async fn discard(&mut self) -> bool {
+        let Some(intake) = self.partial.take().and_then(|it| it.intake) else {
+            return false;
+        };
+        blocking(move || intake.discard()).await;
+        true
+    }
+
+    /// Restores the lost state of a group from a peer's snapshot, and returns its applied index. The snapshot must reach
+    /// `index_min`, where the local log begins. Fails if `given_up` resolves before the last chunk has arrived.
+    pub async fn restore_state(
+        &mut self,
+        store: Arc<StateStore>,
+        mut chunks: BoxStream<peer::SnapshotChunk>,
+        index_min: u64,
+        disk_space: &DiskSpace,
+        given_up: impl Future<Output = ()>,
+    ) -> Result<u64, ReceiveError> {
+        let mut given_up = std::pin::pin!(async {
+            given_up.await;
+            ReceiveError::GivenUp
+        });
+        let first = unless(&mut given_up, async { Ok(chunks.next().await) }).await?;
+        let header = first.and_then(|first| first.header);
+        let header = header.ok_or(ReceiveError::Incomplete(0))?;
+        let index = index_of(&header.applied_record)?;
+        if index < index_min {
+            return Err(ReceiveError::TooOld { index, index_min });
+        }
+        let stream = Stream {
+            header,
+            chunks,
+            acks: None,
+            store: &store,
+            disk_space,
+            space_wait_max: limits::SNAPSHOT_NO_SPACE_PAUSE_MIN,
+        };
+        let taken = self.take(stream, given_up).await;
+        // The next fetch gets another snapshot.
+        self.discard().await;
+        let staged = taken?;
+        blocking(move || staged.resume(&store)?.commit().map(|mut it| it.show())).await?;
+        Ok(index)
+    }
 }
 
-/// How many acknowledgements the receiver sends within the sender's timeout while it installs a snapshot.
-const ACKS_PER_TIMEOUT: u32 = 6;
+impl RaftGroup {
+    /// Receives a snapshot, or the rest of an interrupted one, and installs it. Sends the number of the next needed
+    /// chunk to `acks`: at the start, and whenever a chunk is stored.
+    pub async fn receive_snapshot(
+        &self,
+        header: peer::SnapshotHeader,
+        chunks: BoxStream<peer::SnapshotChunk>,
+        acks: mpsc::Sender<peer::SnapshotAck>,
+    ) -> Result<(), ReceiveError> {
+        let vote = vote_from_wire(header.vote)?;
+        // Refuse an undecodable snapshot header before any chunk is transferred.
+        let record = decode_applied(&header.applied_record)?;
+        let id = header.snapshot_id.clone();
+        let mut rank = (vote.leader_id.term, 0);
+        self.snapshot_stream.send_modify(|latest| {
+            rank.1 = latest.1 + 1;
+            *latest = rank.max(*latest);
+        });
+        let mut receiver = self.receiving.lock().await;
+        let ack = match &receiver.installed {
+            Some((installed, ack)) if *installed == id => ack.clone(),
+            _ => {
+                let stream = Stream {
+                    header,
+                    chunks,
+                    acks: Some(&acks),
+                    store: self.shared.store(),
+                    disk_space: &self.disk_space,
+                    // The sender hears of this node again before it takes it for silent.
+                    space_wait_max: self.snapshot_stall_max / 2,
+                };
+                let applied = self.shared.applied_index().unwrap_or(0);
+                receiver.log_end = applied.max(self.log.state().last.map_or(0, |it| it.index));
+                let staged = receiver.take(stream, self.until_overtaken(rank)).await?;
+                let ack = peer::SnapshotAck {
+                    vote: Some(vote_to_wire(&self.install(vote, staged, record).await?)),
+                    done: true,
+                    ..Default::default()
+                };
+                // Record the result before sending it, because a disconnected sender may come back to ask for it.
+                receiver.installed = Some((id, ack.clone()));
+                ack
+            }
+        };
+        // A sender that is gone learns of the end with its next stream.
+        let _ = acks.send(ack).await;
+        Ok(())
+    }
 
-/// The id of the snapshot that was installed last, and the final acknowledgement for its sender.
-pub(super) struct Received {
-    id: String,
-    ack: peer::SnapshotAck,
-}
+    /// Waits until the stream of this `rank` must end. A lost connection can stay open for long, while its sender has
+    /// opened another, or a later leader needs this replica for a quorum.
+    async fn until_overtaken(&self, rank: (u64, u64)) -> ReceiveError {
+        let mut latest = self.snapshot_stream.subscribe();
+        tokio::select! {
+            why = self.has_stopped() => ReceiveError::Stopped(why),
+            _ = latest.wait_for(|latest| *latest > rank) => ReceiveError::Overtaken,
+        }
+    }
 
-/// The id and the progress of the snapshot that is being installed.
-#[derive(Default)]
-pub(super) struct Installing(Mutex<Option<(String, Arc<InstallProgress>)>>);
+    /// Removes the part of an interrupted snapshot once the group has advanced without it. No sender resumes such a
+    /// transfer.
+    pub async fn remove_abandoned_snapshot(&self) {
+        // The lock is held while a transfer runs.
+        let Ok(mut receiver) = self.receiving.try_lock() else {
+            return;
+        };
+        if self.shared.applied_index() > Some(receiver.log_end) && receiver.discard().await {
+            tracing::info!(group = self.id, "removed an incomplete snapshot");
+        }
+    }
 
-impl Installing {
-    /// Returns the progress counter of snapshot `id`, if it is being installed.
-    fn steps(&self, id: &str) -> Option<u64> {
-        let installing = self.0.lock();
-        let (_, progress) = installing.as_ref().filter(|(name, _)| name == id)?;
-        Some(progress.steps())
+    /// Waits until no snapshot is being received, and leaves an incomplete one to the store. A shutdown of the group
+    /// aborts a running transfer.
+    pub async fn until_no_snapshot_is_received(&self) {
+        self.receiving.lock().await.partial = None;
     }
 }
 
 /// Returns whether a snapshot is small enough to use the disk's reserve. A node with a full disk must still receive
 /// `system`, to learn which keyspaces were dropped to free space.
-fn is_small(spool: &SnapshotFile) -> bool {
-    spool.bytes() <= limits::LOAD_BYTES_MAX
+fn is_small(bytes: u64) -> bool {
+    bytes <= limits::LOAD_BYTES_MAX
 }
 
-/// Returns the spool file if the disk has space to load it. Otherwise removes the file and fails.
-fn fitting(spool: SnapshotFile, disk_space: &DiskSpace) -> Result<SnapshotFile, ReceiveError> {
-    let bytes = spool.bytes();
-    if is_small(&spool) || disk_space.fits(bytes) {
-        return Ok(spool);
-    }
-    spool.remove()?;
-    Err(ReceiveError::NoSpace(bytes))
-}
-
-/// Restores the lost state of a group from a peer's snapshot, and returns its applied index. The snapshot must reach
-/// `index_min`, where the local log begins. Fails if `given_up` resolves before the last chunk has arrived.
-pub async fn restore_state(
-    store: Arc<StateStore>,
-    spool_path: PathBuf,
-    mut chunks: BoxStream<peer::SnapshotChunk>,
-    index_min: u64,
-    disk_space: &DiskSpace,
-    given_up: impl Future<Output = ()>,
-) -> Result<u64, ReceiveError> {
-    let mut given_up = std::pin::pin!(given_up);
-    let first = tokio::select! {
-        biased;
-        () = &mut given_up => return Err(ReceiveError::GivenUp),
-        first = chunks.next() => first,
-    };
-    let header = first.and_then(|first| first.header);
-    let header = header.ok_or(ReceiveError::Incomplete(0))?;
-    let applied = decode_applied(&header.applied_record)?;
-    let index = applied.applied.map_or(0, |id| id.index);
-    if index < index_min {
-        return Err(ReceiveError::TooOld { index, index_min });
-    }
-    let id = header.snapshot_id;
-    let spool = blocking(move || SnapshotFile::open_or_resume(&spool_path, &id)).await?;
-    let given_up = async {
-        given_up.await;
-        ReceiveError::GivenUp
-    };
-    let spool = spool_chunks(spool, &mut chunks, None, disk_space, given_up).await?;
-    let spool = fitting(spool, disk_space)?;
-    let data = SnapshotData::Spooled {
-        spool,
-        applied_record: header.applied_record,
-        progress: Arc::default(),
-    };
-    let loaded = holdfast_host::task::spawn_blocking(move || -> std::io::Result<()> {
-        let replacement = data.load(&store, index)?;
-        replacement.commit().map_err(std::io::Error::other)?.show();
-        Ok(())
-    });
-    match loaded.await {
-        Ok(loaded) => loaded.map_err(ReceiveError::Load)?,
-        Err(e) => std::panic::resume_unwind(e.into_panic()),
-    };
-    Ok(index)
+fn index_of(applied_record: &[u8]) -> Result<u64, DecodeError> {
+    let applied = decode_applied(applied_record)?.applied;
+    Ok(applied.map_or(0, |id| id.index))
 }
 
 fn due(next_seq: u64) -> peer::SnapshotAck {
@@ -280,66 +443,20 @@ fn due(next_seq: u64) -> peer::SnapshotAck {
     }
 }
 
-async fn send_ack(
-    acks: &mpsc::Sender<peer::SnapshotAck>,
-    ack: peer::SnapshotAck,
-) -> Result<(), ReceiveError> {
-    let next_seq = ack.next_seq;
-    let sent = acks.send(ack).await;
-    sent.map_err(|_| ReceiveError::Incomplete(next_seq))
-}
-
-/// Writes all chunks to the spool file, and acknowledges each to `acks`. If `given_up` resolves, fails with its error
-/// between two chunks.
-async fn spool_chunks(
-    mut spool: SnapshotFile,
-    chunks: &mut BoxStream<peer::SnapshotChunk>,
-    acks: Option<&mpsc::Sender<peer::SnapshotAck>>,
-    disk_space: &DiskSpace,
+/// Waits for `work`, unless `given_up` resolves first.
+async fn unless<T>(
     given_up: impl Future<Output = ReceiveError>,
-) -> Result<SnapshotFile, ReceiveError> {
-    let mut given_up = std::pin::pin!(given_up);
-    loop {
-        let chunk = tokio::select! {
-            biased;
-            why = &mut given_up => return Err(why),
-            chunk = chunks.next() => chunk,
-        };
-        let Some(chunk) = chunk else {
-            return Err(ReceiveError::Incomplete(spool.next_seq()));
-        };
-        if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-            return Err(ReceiveError::Damaged(chunk.seq));
-        }
-        if disk_space.is_short() && !is_small(&spool) {
-            let bytes = spool.bytes();
-            spool.remove()?;
-            return Err(ReceiveError::NoSpace(bytes));
-        }
-        let last = chunk.last;
-        spool = blocking(move || {
-            spool.append(chunk.seq, &chunk.data)?;
-            spool.sync()?;
-            Ok(spool)
-        })
-        .await?;
-        if let Some(acks) = acks {
-            tokio::select! {
-                biased;
-                why = &mut given_up => return Err(why),
-                sent = send_ack(acks, due(spool.next_seq())) => sent?,
-            }
-        }
-        if last {
-            return Ok(spool);
-        }
+    work: impl Future<Output = Result<T, ReceiveError>>,
+) -> Result<T, ReceiveError> {
+    tokio::select! {
+        biased;
+        why = given_up => Err(why),
+        done = work => done,
     }
 }
 
 /// Runs disk I/O on a blocking thread.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
-) -> Result<T, SnapshotFileError> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match holdfast_host::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(e) => std::panic::resume_unwind(e.into_panic()),

@@ -1,7 +1,11 @@
 //! What a group reports about its leader, its members and its log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
+use holdfast_proto::v1::ReplicaCopy;
 use openraft::async_runtime::WatchReceiver;
 
 use super::{NodeId, RaftGroup, type_config::TypeConfig};
@@ -42,6 +46,11 @@ impl RaftGroup {
     /// Returns the Raft status of the group as this node sees it.
     pub fn status(&self) -> Status {
         self.status_of(self.raft.metrics().borrow_watched().clone())
+    }
+
+    /// Returns the progress of the snapshots that this leader sends.
+    pub fn copies(&self) -> Vec<ReplicaCopy> {
+        self.sending.copies(Instant::now())
     }
 
     pub(super) fn status_of(&self, metrics: openraft::RaftMetrics<TypeConfig>) -> Status {

@@ -27,11 +27,6 @@ impl RaftGroup {
         while machine.changed().await.is_ok() {}
     }
 
-    /// Waits until no snapshot is being received. A shutdown of the group aborts a running transfer.
-    pub async fn until_no_snapshot_is_received(&self) {
-        drop(self.receiving.lock().await);
-    }
-
     /// Makes all further log reads of this Raft instance fail, because a restarted instance may soon use the log. Call
     /// it after the shutdown.
     pub fn leave_log(&self) {

@@ -6,8 +6,10 @@
 //! ```text
 //!   no group, 0x00, no group                           ─▶ format u32 be        1 if the record is missing
 //!   no group, 0x01, group u64 be                       ─▶ generation u32 be    in use
-//!   no group, 0x02, group u64 be, generation u32 be    ─▶ nothing              garbage, or being loaded
+//!   no group, 0x02, group u64 be, generation u32 be    ─▶ nothing, or bookmark garbage, or being loaded
 //! ```
+//!
+//! A bookmark tells where an interrupted [load](super::intake) can go on. Older programs ignore it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,8 +77,13 @@ pub(super) fn no_current(group: u64) -> Record {
 
 /// Returns the record that marks a generation (one copy of a group's state) as garbage.
 pub(super) fn garbage(group: u64, generation: u32) -> Record {
+    bookmarked(group, generation, Bytes::new())
+}
+
+/// Like [`garbage`], for a generation whose load can go on from `bookmark`.
+pub(super) fn bookmarked(group: u64, generation: u32, bookmark: Bytes) -> Record {
     let key = key(GARBAGE, group, &generation.to_be_bytes());
-    (key, Some(Bytes::new()))
+    (key, Some(bookmark))
 }
 
 /// Returns the deletion of the record that marks a generation (one copy of a group's state) as garbage.
@@ -90,7 +97,8 @@ pub(super) struct Catalogue {
     current: BTreeMap<u64, u32>,
     /// Groups that have no catalogue record on disk yet. The record is written with the group's first flush.
     unwritten: BTreeSet<u64>,
-    garbage: BTreeSet<(u64, u32)>,
+    /// Each with the bookmark that it had when the database was opened. Most have an empty one.
+    garbage: BTreeMap<(u64, u32), Bytes>,
 }
 
 impl Catalogue {
@@ -119,7 +127,7 @@ impl Catalogue {
                 self.current.insert(group, value.try_get_u32().ok()?);
             }
             GARBAGE => {
-                self.garbage.insert((group, key.try_get_u32().ok()?));
+                self.garbage.insert((group, key.try_get_u32().ok()?), value);
             }
             _ => return None,
         }
@@ -131,8 +139,8 @@ impl Catalogue {
         self.current.iter().map(|(&group, &number)| (group, number))
     }
 
-    pub(super) fn garbage_of_all(&self) -> impl Iterator<Item = (u64, u32)> {
-        self.garbage.iter().copied()
+    pub(super) fn garbage_of_all(&self) -> impl Iterator<Item = (&(u64, u32), &Bytes)> {
+        self.garbage.iter()
     }
 
     pub(super) fn generation(&self, group: u64) -> Option<u32> {
@@ -147,7 +155,7 @@ impl Catalogue {
             .next_back();
         let newest = self
             .generation(group)
-            .max(garbage.map(|&(_, number)| number));
+            .max(garbage.map(|(&(_, number), _)| number));
         newest.map_or(FIRST, |newest| newest + 1)
     }
 
@@ -186,7 +194,7 @@ impl Catalogue {
     }
 
     pub(super) fn add_garbage(&mut self, group: u64, generation: u32) {
-        self.garbage.insert((group, generation));
+        self.garbage.insert((group, generation), Bytes::new());
     }
 
     pub(super) fn remove_garbage(&mut self, group: u64, generation: u32) {

@@ -120,8 +120,8 @@ impl Database {
         engine.sync()?;
 
         let garbage = Arc::new(Garbage::default());
-        for (group, generation) in catalogue.garbage_of_all() {
-            garbage.add(group, generation);
+        for (&(group, generation), bookmark) in catalogue.garbage_of_all() {
+            garbage.add_unfinished(group, generation, bookmark.clone());
         }
         let shared = Arc::new(Shared {
             dir: dir.to_path_buf(),
@@ -200,6 +200,7 @@ impl Database {
         drop(store.shared().replacing.lock());
         let base = store.shared().base();
         let (group, number) = (base.group(), base.number());
+        shared.garbage.claim(group, |_| false);
         shared.tick();
         // A group that was never flushed, and has no flush in progress, has no records in the engine.
         let is_in_engine =

@@ -1,8 +1,14 @@
 //! The queue of unused generations (copies of a group's state) that wait for garbage collection.
 //!
 //! A generation enters the queue when it has no more readers. The thread in [`gc`](super::gc) removes its records.
+//! A generation whose load can go on is kept for a while first.
 
+use std::{collections::VecDeque, time::Instant};
+
+use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+
+use crate::limits;
 
 /// The queue of unused generations (copies of a group's state) that the garbage collection thread must remove.
 #[derive(Default)]
@@ -15,13 +21,58 @@ pub(super) struct Garbage {
 #[derive(Default)]
 struct State {
     pending: Vec<(u64, u32)>,
+    /// In the order in which they expire.
+    kept: VecDeque<Kept>,
     closing: bool,
+}
+
+/// A partly loaded generation.
+struct Kept {
+    group: u64,
+    generation: u32,
+    bookmark: Bytes,
+    until: Instant,
 }
 
 impl Garbage {
     pub(super) fn add(&self, group: u64, generation: u32) {
         self.state.lock().pending.push((group, generation));
         self.work.notify_one();
+    }
+
+    /// Adds a generation whose load has ended early. If it has a `bookmark`, it can be claimed for a while.
+    pub(super) fn add_unfinished(&self, group: u64, generation: u32, bookmark: Bytes) {
+        if bookmark.is_empty() {
+            return self.add(group, generation);
+        }
+        self.state.lock().kept.push_back(Kept {
+            group,
+            generation,
+            bookmark,
+            until: Instant::now() + limits::SNAPSHOT_KEPT_MAX,
+        });
+        self.work.notify_one();
+    }
+
+    /// Takes the kept generation of `group` whose bookmark `is_wanted` out of the queue. Its others are kept no longer.
+    pub(super) fn claim(
+        &self,
+        group: u64,
+        is_wanted: impl Fn(&Bytes) -> bool,
+    ) -> Option<(u32, Bytes)> {
+        let State { pending, kept, .. } = &mut *self.state.lock();
+        let mut claimed = None;
+        for it in std::mem::take(kept) {
+            if it.group != group {
+                kept.push_back(it);
+            } else if claimed.is_none() && is_wanted(&it.bookmark) {
+                claimed = Some((it.generation, it.bookmark));
+            } else {
+                pending.push((group, it.generation));
+                self.work.notify_one();
+            }
+        }
+        claimed
     }
 
     pub(super) fn close(&self) {
@@ -42,7 +93,13 @@ impl Garbage {
             if let Some(next) = state.pending.pop() {
                 return Some(next);
             }
-            self.work.wait(&mut state);
+            match state.kept.front().map(|oldest| oldest.until) {
+                Some(until) if until <= Instant::now() => {
+                    return state.kept.pop_front().map(|it| (it.group, it.generation));
+                }
+                Some(until) => drop(self.work.wait_until(&mut state, until)),
+                None => self.work.wait(&mut state),
+            }
         }
     }
 }

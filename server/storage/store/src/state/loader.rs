@@ -28,13 +28,13 @@ use crate::{
 };
 
 /// A lock guard that allows only one replacement of a group's state at a time.
-struct Replacing<'a> {
+pub(super) struct Replacing<'a> {
     shared: &'a Shared,
     lock: Option<MutexGuard<'a, ()>>,
 }
 
 impl<'a> Replacing<'a> {
-    fn begin(shared: &'a Shared) -> Result<Self, StateError> {
+    pub(super) fn begin(shared: &'a Shared) -> Result<Self, StateError> {
         let lock = Some(shared.replacing.lock());
         let replacing = Replacing { shared, lock };
         // Check after locking, because `close` waits only for a replacement that already holds the lock.
@@ -76,7 +76,7 @@ struct Run<'a> {
 }
 
 impl<'a> Loader<'a> {
-    fn new(shared: &'a Shared, generation: &'a Generation) -> Self {
+    pub(super) fn new(shared: &'a Shared, generation: &'a Generation) -> Self {
         let database = &*shared.database;
         Loader {
             shared,
@@ -166,12 +166,24 @@ impl<'a> Loader<'a> {
         self.database.call(|engine| engine.load(batch))
     }
 
-    fn finish(mut self) -> Result<Mark, StateError> {
-        let (index, record) = self.mark.take().ok_or(StateError::Unmarked)?;
+    /// Makes all records so far durable.
+    pub(super) fn sync(&mut self) -> Result<(), StateError> {
         self.end_run()?;
         self.write_pending()?;
+        // The limit of runs is for records out of order.
+        self.runs = 0;
+        self.database.call(|engine| engine.sync())
+    }
+
+    /// Drops the records that the engine does not show yet. The store may be closed, so this must write nothing.
+    pub(super) fn abandon(mut self) {
+        self.run = None;
+    }
+
+    pub(super) fn finish(mut self) -> Result<Mark, StateError> {
+        let (index, record) = self.mark.take().ok_or(StateError::Unmarked)?;
         // Sync the records first, because the stored applied position means that the state is complete.
-        self.database.call(|engine| engine.sync())?;
+        self.sync()?;
         let mark = Mark {
             index,
             record,
@@ -214,14 +226,6 @@ impl<'a> Replacement<'a> {
     /// Returns the record of the loaded state's applied position.
     pub fn applied_record(&self) -> Bytes {
         self.mark.record.clone()
-    }
-
-    /// Releases the replacement lock and keeps the loaded state, so that another thread can commit it later.
-    pub fn stage(mut self) -> Staged {
-        Staged {
-            layers: self.layers.take(),
-            mark: self.mark.clone(),
-        }
     }
 
     /// Makes the loaded state the one that a restart finds. Blocks on I/O.
@@ -268,6 +272,13 @@ pub struct Staged {
 }
 
 impl Staged {
+    pub(super) fn new(shared: &Shared, generation: Generation, mark: Mark) -> Self {
+        Self {
+            layers: Some(layers_of(shared, generation)),
+            mark,
+        }
+    }
+
     /// Continues the replacement in the store that loaded it. Fails if that store is closed.
     pub fn resume(mut self, store: &StateStore) -> Result<Replacement<'_>, StateError> {
         let shared = &**store.shared();
@@ -320,6 +331,26 @@ impl Drop for Committed<'_> {
     }
 }
 
+/// Begins an empty generation. The caller must hold the replacement lock.
+pub(super) fn new_generation(shared: &Shared) -> Result<Generation, StateError> {
+    let (database, group) = (&shared.database, shared.id());
+    let number = database.catalogue.lock().unused(group);
+    // Mark the new copy of the state as garbage until it is committed, so that a crash leaves no untracked data.
+    database.change(vec![catalogue::garbage(group, number)], |catalogue| {
+        catalogue.add_garbage(group, number);
+    })?;
+    Ok(database.generation(group, number))
+}
+
+fn layers_of(shared: &Shared, generation: Generation) -> Arc<Layers> {
+    Arc::new(Layers {
+        active: Arc::new(Table::default()),
+        frozen: None,
+        base: Arc::new(generation),
+        health: shared.health.clone(),
+    })
+}
+
 impl StateStore {
     /// Loads a whole state beside the current one. Blocks on I/O throughout.
     ///
@@ -331,14 +362,7 @@ impl StateStore {
         let shared = &**self.shared();
         shared.health.check()?;
         let one_at_a_time = Replacing::begin(shared)?;
-        let database = &shared.database;
-        let group = shared.id();
-        let number = database.catalogue.lock().unused(group);
-        // Mark the new copy of the state as garbage until it is committed, so that a crash leaves no untracked data.
-        database.change(vec![catalogue::garbage(group, number)], |catalogue| {
-            catalogue.add_garbage(group, number);
-        })?;
-        let generation = database.generation(group, number);
+        let generation = new_generation(shared)?;
         let loaded = {
             let mut loader = Loader::new(shared, &generation);
             build(&mut loader).and_then(|()| Ok(loader.finish()?))
@@ -350,16 +374,10 @@ impl StateStore {
                 return Err(error);
             }
         };
-        let layers = Layers {
-            active: Arc::new(Table::default()),
-            frozen: None,
-            base: Arc::new(generation),
-            health: shared.health.clone(),
-        };
         Ok(Replacement {
             shared,
             one_at_a_time: Some(one_at_a_time),
-            layers: Some(Arc::new(layers)),
+            layers: Some(layers_of(shared, generation)),
             mark,
         })
     }

@@ -9,12 +9,26 @@ use super::{StateError, View};
 use crate::limits;
 
 impl View {
+    /// Estimates the bytes that the records of `[start, end)` take on disk, without those in memory. Returns `None` if
+    /// the engine cannot tell. Blocks on I/O.
+    pub fn stored_bytes(&self, start: &[u8], end: &[u8]) -> Result<Option<u64>, StateError> {
+        let base = &self.0.base;
+        let lists_blocks = base.visit_blocks(start, start, |_, _| {})?;
+        Ok(lists_blocks
+            .then(|| base.range_bytes(start, end))
+            .transpose()?)
+    }
+
+    /// Returns the bytes of the records that are only in memory.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.tables().map(|table| table.record_bytes()).sum()
+    }
+
     /// Samples the keys of `[start, end)` by size, in any order. Returns `None` if the engine cannot list its blocks.
     /// Blocks on I/O.
     pub fn sample(&self, start: &[u8], end: &[u8]) -> Result<Option<Vec<Sample>>, StateError> {
         let base = &self.0.base;
-        let in_memory: u64 = self.tables().map(|table| table.record_bytes()).sum();
-        let step = (base.range_bytes(start, end)? + in_memory) / limits::SIZE_SAMPLES;
+        let step = (base.range_bytes(start, end)? + self.unflushed_bytes()) / limits::SIZE_SAMPLES;
         let (mut samples, mut passed) = (Vec::new(), 0);
         let mut pass = |key: &[u8], bytes: u64| {
             passed += bytes;

@@ -45,6 +45,34 @@ fn a_node_row_shows_led_keyspaces_and_lag() {
 }
 
 #[test]
+fn a_copy_shows_its_progress_instead_of_a_lag() {
+    let copy = ReplicaCopy {
+        node_id: 2,
+        done_bytes: 1 << 30,
+        total_bytes: 4 << 30,
+        bytes_per_second: 8 << 20,
+        lacks_space: false,
+    };
+    let waiting = ReplicaCopy {
+        node_id: 3,
+        lacks_space: true,
+        ..copy
+    };
+    let mut keyspaces = [keyspace("orders", 1, &[]), keyspace("users", 1, &[])];
+    keyspaces[1].copies = vec![copy, waiting];
+    let cells = node_cells(&node(2, "b", NodeHealth::Sick), None, &keyspaces, None);
+    assert_eq!(cells.join("|"), "b|2||catching up|0 of 2||all of users|");
+    let rows = copy_rows(&keyspaces).into_iter().map(|row| row.join("|"));
+    assert_eq!(
+        Vec::from_iter(rows),
+        [
+            "2|a copy of users: 25% of 4.0 GiB, 8.0 MiB/s, about 6 min left",
+            "3|a copy of users: waits for 3.0 GiB of disk space"
+        ]
+    );
+}
+
+#[test]
 fn round_trip_times_are_listed_for_both_zones() {
     let way = |zone: &str, other: &str, round_trip_us| ZoneDistance {
         zone: zone.to_owned(),

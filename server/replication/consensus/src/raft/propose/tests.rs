@@ -165,7 +165,7 @@ async fn concurrent_commands_share_an_entry_but_are_answered_and_deduplicated_se
     let log = open_log(&dir.path().join("log"));
     let store = open_state(&dir.path().join("state"));
     let peers = Arc::new(SilentPeers);
-    let raft = start(1, &log, store, peers, of_a_lasting_leader(), dir.path()).await;
+    let raft = start(1, &log, store, peers, of_a_lasting_leader()).await;
     let alone = BTreeMap::from([(1, Voter::default())]);
     raft.initialize(alone).await.unwrap();
     until_led(&raft, 1).await;

@@ -19,8 +19,8 @@ use super::*;
 use crate::raft::{
     RaftGroup, ReceiveError, Voter,
     codec::KIND_COMMAND,
-    restore_state,
     scripted::{self, SilentPeers, open_log, put},
+    snapshot_receiver::Receiver,
     type_config::{LeaderId, Vote},
 };
 
@@ -113,9 +113,9 @@ async fn a_state_of_another_lineage_than_the_purged_log_is_refused() {
 }
 
 /// Starts node 1 as the only voter, and waits until it leads in `term`.
-async fn leads(log: &Log, store: &Arc<StateStore>, dir: &Path, term: u64) -> RaftGroup {
+async fn leads(log: &Log, store: &Arc<StateStore>, term: u64) -> RaftGroup {
     let (store, peers) = (store.clone(), Arc::new(SilentPeers));
-    let raft = scripted::start(1, log, store, peers, scripted::quiet(), dir).await;
+    let raft = scripted::start(1, log, store, peers, scripted::quiet()).await;
     raft.initialize([(1, Voter::default())].into())
         .await
         .unwrap();
@@ -157,11 +157,11 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     // The peer's lineage has three terms.
     let (log, store) = (open_log(&path("log")), scripted::open_state(&path("state")));
     for term in 1..3 {
-        let raft = leads(&log, &store, dir.path(), term).await;
+        let raft = leads(&log, &store, term).await;
         raft.propose(put()).await.unwrap();
         raft.shutdown().await;
     }
-    let peer = leads(&log, &store, dir.path(), 3).await;
+    let peer = leads(&log, &store, 3).await;
     let committed = peer.propose(put()).await.unwrap();
     let theirs = peer.shared().read().0;
     // The tail of the log has an earlier, the same, or a later term than the state's last entry. Only the tail of the
@@ -173,16 +173,17 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
         let written = written(&log, tail, committed.index + 4, tail.max(3)).await;
         let chunks = peer.stream_snapshot().await.unwrap();
         let chunks = chunks.map(|chunk| chunk.unwrap());
-        let spool = path(&format!("spool-{tail}"));
+        let mut receiver = Receiver::default();
         let silent = Box::pin(futures_util::stream::pending());
-        let unwanted = restore_state(store.clone(), spool.clone(), silent, 2, &space, ready(()));
+        let unwanted = receiver.restore_state(store.clone(), silent, 2, &space, ready(()));
         assert!(matches!(unwanted.await, Err(ReceiveError::GivenUp)));
-        let restored = restore_state(store.clone(), spool, Box::pin(chunks), 2, &space, pending());
+        let restored =
+            receiver.restore_state(store.clone(), Box::pin(chunks), 2, &space, pending());
         let restored = restored.await;
         assert_eq!(restored.unwrap(), committed.index);
 
         let peers = Arc::new(SilentPeers);
-        let raft = scripted::start(1, &log, store, peers, scripted::quiet(), dir.path()).await;
+        let raft = scripted::start(1, &log, store, peers, scripted::quiet()).await;
         assert_eq!(raft.shared().read().0, theirs, "nothing of the tail {tail}");
         scripted::until_led(&raft, 4).await;
         let next = within_a_minute("answer", raft.propose(put()))
@@ -204,13 +205,13 @@ async fn nothing_is_purged_that_was_applied_again_and_is_not_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let log = open_log(&dir.path().join("log"));
     let before = scripted::open_state(&dir.path().join("before"));
-    let raft = leads(&log, &before, dir.path(), 1).await;
+    let raft = leads(&log, &before, 1).await;
     for _ in 0..20 {
         raft.propose(put()).await.unwrap();
     }
     raft.shutdown().await;
     let store = scripted::open_state(&dir.path().join("after"));
-    let raft = leads(&log, &store, dir.path(), 2).await;
+    let raft = leads(&log, &store, 2).await;
     let durable = store.durable_applied();
     assert_eq!(*durable.borrow(), 0);
     raft.checkpoint_and_purge(0).await.unwrap();

@@ -1,17 +1,17 @@
-//! Tests snapshot transfers to a node whose storage engine is slow or hangs.
+//! Tests snapshot transfers to a node whose disk is slow, hangs or is full, and over streams that break.
 
 use std::{
     collections::BTreeMap,
     path::Path,
     sync::{
-        Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicUsize},
+        Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use holdfast_host::disk_space::Space;
 use holdfast_proto::{
     command::{Command, command::Op},
@@ -20,17 +20,22 @@ use holdfast_proto::{
 use holdfast_store::{
     engine::{Batch, Engine, EngineError, OpenEngine, Scan},
     memory_engine::MemoryDisk,
+    state::{Database, StateOptions},
 };
+use holdfast_wal::Log;
 use openraft::{entry::RaftEntry, storage::RaftStateMachine};
 use tempfile::TempDir;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
 use crate::raft::{
-    RaftGroup, Tuning, Voter,
+    NodeId, PeerTransport, RaftGroup, TransportError, Tuning, Voter,
     codec::log_id,
     scripted::{self, Eventual, Script, SnapshotAcks, SnapshotChunks},
+    snapshot_sender::{Pace, SendError, send},
+    snapshot_transfers::Sending,
     state_machine::GroupStateMachine,
-    type_config::{Entry, LeaderId, Proposal},
+    type_config::{Entry, LeaderId, Proposal, Vote},
 };
 
 /// The timeout for the acknowledgements of a snapshot in these tests.
@@ -94,16 +99,27 @@ impl Engine for SlowEngine {
 }
 
 /// A transport that delivers snapshots to one receiving group.
+#[derive(Default)]
 struct ToGroup {
-    group: OnceLock<RaftGroup>,
-    streams: AtomicUsize,
-    /// If set, the first stream fails during the installation, which shows as a repeated acknowledgement.
-    breaks: bool,
+    group: Mutex<Option<RaftGroup>>,
+    /// The chunks that were sent, in all streams.
+    chunks: Arc<AtomicUsize>,
+    /// Once so many chunks were sent, the stream carries nothing more, but stays open. 0 for never.
+    silent_at: AtomicUsize,
 }
 
 impl ToGroup {
-    fn group(&self) -> &RaftGroup {
-        self.group.get().expect("set once the group has started")
+    fn group(&self) -> RaftGroup {
+        self.group.lock().unwrap().clone().unwrap()
+    }
+
+    async fn start(self: &Arc<Self>, log: &Log, store: Arc<StateStore>) {
+        let tuning = Tuning {
+            snapshot_stall_max: STALL,
+            ..scripted::quiet()
+        };
+        let group = scripted::start(1, log, store, self.clone(), tuning).await;
+        *self.group.lock().unwrap() = Some(group);
     }
 }
 
@@ -119,43 +135,40 @@ fn receive(group: &RaftGroup, mut chunks: SnapshotChunks) -> mpsc::Receiver<peer
 }
 
 impl Script for ToGroup {
-    fn snapshot(&self, to: NodeId, chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
-        let breaks = self.streams.fetch_add(1, Ordering::Relaxed) == 0 && self.breaks;
-        let acks = ReceiverStream::new(receive(self.group(), chunks));
-        let last = Mutex::new(None);
-        let acks = acks.map(move |ack| {
-            let repeated = last.lock().unwrap().replace(ack.next_seq) == Some(ack.next_seq);
-            if breaks && repeated {
-                Err(TransportError::Lost {
-                    to,
-                    why: "cut".into(),
-                })
-            } else {
-                Ok(ack)
-            }
+    fn snapshot(&self, _: NodeId, chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
+        let (counted, silent_at) = (
+            self.chunks.clone(),
+            self.silent_at.swap(0, Ordering::Relaxed),
+        );
+        let chunks = chunks.take_while(move |chunk| {
+            let is_data = usize::from(chunk.header.is_none());
+            let sent = counted.fetch_add(is_data, Ordering::Relaxed) + is_data;
+            std::future::ready(silent_at == 0 || sent < silent_at)
         });
+        // The receiver does not learn of the end.
+        let chunks = Box::pin(chunks.fuse().chain(stream::pending()));
+        let acks = ReceiverStream::new(receive(&self.group(), chunks)).map(Ok::<_, TransportError>);
         Box::pin(std::future::ready(Ok(Box::pin(acks) as SnapshotAcks)))
     }
 }
 
 /// Starts an empty group that receives snapshots.
-async fn receiver(engine: Slow, breaks: bool) -> (Arc<ToGroup>, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
-    let to = Arc::new(ToGroup {
-        group: OnceLock::new(),
-        streams: AtomicUsize::new(0),
-        breaks,
-    });
+async fn receiver(engine: Slow) -> (Arc<ToGroup>, TempDir) {
+    let (to, dir) = (Arc::new(ToGroup::default()), tempfile::tempdir().unwrap());
     let log = scripted::open_log(&dir.path().join("log"));
     let store = scripted::open_state_on(&dir.path().join("state"), engine);
-    let tuning = Tuning {
-        snapshot_stall_max: STALL,
-        snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX)),
-        ..scripted::quiet()
-    };
-    let group = scripted::start(1, &log, store, to.clone(), tuning, dir.path()).await;
-    assert!(to.group.set(group).is_ok());
+    to.start(&log, store).await;
     (to, dir)
+}
+
+/// Returns a value that does not compress.
+fn noise(seed: u64) -> Bytes {
+    let mut state = seed + 1;
+    let words = (0..VALUE_BYTES / 8).flat_map(|_| {
+        state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        state.to_le_bytes()
+    });
+    words.collect()
 }
 
 /// Returns a state machine that has applied `bytes` bytes of values.
@@ -166,7 +179,7 @@ async fn sender(bytes: u64) -> (GroupStateMachine, TempDir) {
     let entries = (0..bytes / VALUE_BYTES).map(|index| {
         let put = PutRequest {
             key: index.to_be_bytes().to_vec().into(),
-            value: vec![index as u8; VALUE_BYTES as usize].into(),
+            value: noise(index),
             ..Default::default()
         };
         let proposal = Proposal(scripted::command(Op::Put(put)).encode_to_vec().into());
@@ -179,19 +192,19 @@ async fn sender(bytes: u64) -> (GroupStateMachine, TempDir) {
     (machine, dir)
 }
 
-async fn live(machine: &mut GroupStateMachine) -> Box<LiveSnapshot> {
+async fn live(machine: &mut GroupStateMachine) -> Arc<LiveSnapshot> {
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
     let SnapshotData::Live(live) = snapshot.snapshot else {
         panic!("a snapshot of a node's own state is live");
     };
-    live
+    live.into()
 }
 
 /// Sends the state of `machine` as the leader of term 1.
 async fn send_state(
     machine: &mut GroupStateMachine,
     to: &dyn PeerTransport,
-    on_progress: impl Fn() + Sync,
+    sending: &Arc<Sending>,
 ) -> Result<Vote, SendError> {
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
     let vote = Vote {
@@ -207,50 +220,99 @@ async fn send_state(
         stall_max: STALL,
         rate: Arc::new(SnapshotRate::new(u64::MAX)),
     };
-    let sent = send(to, 1, 1, vote, snapshot, &pace, on_progress);
+    let tracker = sending.begin(1, snapshot.meta.last_log_id.unwrap().index);
+    let sent = send(to, 1, vote, snapshot, &pace, &tracker);
     let sent = tokio::time::timeout(Duration::from_secs(120), sent).await;
     sent.expect("the transfer ends")
 }
 
-async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
-    let (mut machine, _dir) = sender(STATE_BYTES).await;
-    let has_progressed = AtomicBool::new(false);
-    let on_progress = || has_progressed.store(true, Ordering::Relaxed);
-    let sent = send_state(&mut machine, to, on_progress).await;
-    if sent.is_ok() {
-        assert!(has_progressed.into_inner());
-        let theirs = to.group().shared().read().0;
-        assert_eq!(theirs, machine.shared().read().0);
-        assert_eq!(to.group().shared().snapshots_installed(), 1);
-    }
-    sent
+/// Sends a state of `bytes` bytes, and checks that it arrives whole. Returns the number of chunks that were sent twice.
+async fn transfer(to: &ToGroup, bytes: u64, sending: &Arc<Sending>) -> usize {
+    let (mut machine, _dir) = sender(bytes).await;
+    send_state(&mut machine, to, sending).await.unwrap();
+    let (theirs, ours) = (to.group().shared().read(), machine.shared().read());
+    assert_eq!(theirs.0, ours.0);
+    let records = |view: &View| {
+        let records = mvcc::snapshot_versions(view, ours.0.revisions);
+        records.map(Result::unwrap).collect::<Vec<_>>()
+    };
+    assert!(records(&theirs.1) == records(&ours.1));
+    assert_eq!(to.group().shared().snapshots_installed(), 1);
+    to.chunks.load(Ordering::Relaxed) - (bytes / limits::SNAPSHOT_CHUNK_BYTES) as usize - 1
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_installation_that_takes_longer_than_any_silence_ends_at_the_first_attempt() {
-    let slow = Slow {
-        batch: STALL / 3,
-        ..Slow::default()
+async fn a_write_that_takes_longer_than_any_silence_does_not_end_the_transfer() {
+    let slow = Slow::default();
+    slow.hangs.store(true, Ordering::Relaxed);
+    let (to, _dir) = receiver(slow.clone()).await;
+    let sending = Arc::default();
+    let release = async {
+        let streams = || to.group().snapshot_stream.borrow().1;
+        scripted::until("a second stream", || streams() >= 2).await;
+        slow.hangs.store(false, Ordering::Relaxed);
     };
-    let (to, _dir) = receiver(slow, false).await;
-    let begun = Instant::now();
-    transfer(&to).await.unwrap();
-    assert!(begun.elapsed() > STALL, "longer than a silence may last");
+    tokio::join!(transfer(&to, STATE_BYTES, &sending), release);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sender_whose_stream_breaks_joins_the_installation_that_goes_on() {
-    let slow = Slow {
-        batch: STALL / 3,
-        ..Slow::default()
-    };
-    let (to, _dir) = receiver(slow, true).await;
-    transfer(&to).await.unwrap();
+async fn a_transfer_goes_on_where_its_link_fell_silent() {
+    let (to, _dir) = receiver(Slow::default()).await;
+    to.silent_at.store(20, Ordering::Relaxed);
+    let repeated = transfer(&to, STATE_BYTES, &Arc::default()).await;
     assert!(
-        to.streams.load(Ordering::Relaxed) >= 2,
-        "the first one broke"
+        (1..=limits::SNAPSHOT_WINDOW_CHUNKS_MAX).contains(&repeated),
+        "{repeated}"
     );
-    // A sender that reconnects after the installation also learns that it is done. The snapshot is installed only once.
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_goes_on_after_a_restart_of_its_receiver() {
+    let (to, dir) = (Arc::new(ToGroup::default()), tempfile::tempdir().unwrap());
+    let log = scripted::open_log(&dir.path().join("log"));
+    let (database, _) = Database::open(&dir.path().join("state"), StateOptions::default()).unwrap();
+    to.start(&log, Arc::new(database.group(1).unwrap())).await;
+    // The receiver has saved 16 chunks, and the sender no longer has the five after them.
+    to.silent_at.store(22, Ordering::Relaxed);
+    let sending = Arc::new(Sending::default());
+    let restart = async {
+        scripted::until("the silence", || sending.chunks_stored() >= 21).await;
+        let group = to.group();
+        group.shutdown().await;
+        group.until_no_snapshot_is_received().await;
+        group.machine_ended().await;
+        group.leave_log();
+        group.shared().store().close().await.unwrap();
+        to.start(&log, Arc::new(database.group(1).unwrap())).await;
+    };
+    let (repeated, ()) = tokio::join!(transfer(&to, STATE_BYTES, &sending), restart);
+    assert!((6..16).contains(&repeated), "{repeated}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_does_not_fit_waits_after_its_first_chunk() {
+    let (to, _dir) = receiver(Slow::default()).await;
+    let set_free = |free| {
+        let total = 1 << 40;
+        to.group()
+            .disk_space()
+            .record_measurement(&[Space { free, total }], 0)
+    };
+    set_free(STATE_BYTES / 100);
+    let sending = Arc::new(Sending::default());
+    let make_space = async {
+        let refused = || {
+            sending
+                .copies(Instant::now())
+                .iter()
+                .any(|it| it.lacks_space)
+        };
+        scripted::until("the refusal", refused).await;
+        assert_eq!(sending.chunks_stored(), 0);
+        set_free(2 * STATE_BYTES);
+    };
+    let (repeated, _) = tokio::join!(transfer(&to, STATE_BYTES, &sending), make_space);
+    assert!(repeated < limits::SNAPSHOT_WINDOW_CHUNKS_MAX, "{repeated}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -260,7 +322,7 @@ async fn a_transfer_goes_on_while_each_broken_stream_has_delivered_a_chunk() {
     struct Late(Arc<Mutex<peer::SnapshotAck>>);
     impl Script for Late {
         fn snapshot(&self, _: NodeId, mut chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
-            let (due, stored) = (*self.0.lock().unwrap(), self.0.clone());
+            let (due, stored) = (self.0.lock().unwrap().clone(), self.0.clone());
             let store = async move {
                 let header = chunks.next().await.unwrap().header.unwrap();
                 let chunk = chunks.next().await.unwrap();
@@ -268,6 +330,7 @@ async fn a_transfer_goes_on_while_each_broken_stream_has_delivered_a_chunk() {
                     next_seq: chunk.seq + 1,
                     vote: header.vote,
                     done: chunk.last,
+                    ..Default::default()
                 };
                 None
             };
@@ -276,32 +339,18 @@ async fn a_transfer_goes_on_while_each_broken_stream_has_delivered_a_chunk() {
             Box::pin(std::future::ready(Ok(Box::pin(acks) as SnapshotAcks)))
         }
     }
-    let chunks = u64::from(limits::SNAPSHOT_RESUMES_MAX) + 2;
+    let chunks = u64::from(limits::SNAPSHOT_STARTS_MAX) + 2;
     let (mut machine, _dir) = sender(chunks * limits::SNAPSHOT_CHUNK_BYTES).await;
     let to = Late::default();
-    send_state(&mut machine, &to, || ()).await.unwrap();
+    send_state(&mut machine, &to, &Arc::default())
+        .await
+        .unwrap();
     assert!(to.0.lock().unwrap().next_seq >= chunks);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_installation_that_hangs_gives_no_signs_of_life() {
-    let slow = Slow::default();
-    slow.hangs.store(true, Ordering::Relaxed);
-    let (to, _dir) = receiver(slow.clone(), false).await;
-    let (chunks, _sender_dir) = begun(2 * limits::LOAD_BYTES_MAX, usize::MAX).await;
-    let mut acks = receive(to.group(), chunks);
-    // The acknowledgements stop although the installation has not finished.
-    while let Ok(ack) = tokio::time::timeout(2 * STALL, acks.recv()).await {
-        assert!(!ack.unwrap().done);
-    }
-    slow.hangs.store(false, Ordering::Relaxed);
-    let done = async { while !acks.recv().await.unwrap().done {} };
-    scripted::within_a_minute("end of the transfer", done).await;
 }
 
 /// The order lets the receiver write the records as one sorted run.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_sent_in_the_order_of_its_keys() {
+async fn a_snapshot_is_sent_in_the_order_of_its_keys_from_any_key() {
     let (mut machine, _dir) = sender(3 * limits::SNAPSHOT_CHUNK_BYTES).await;
     // A retry id adds a record of the retry table, which sorts after the versions.
     let index = machine.shared().read().0.index.unwrap() + 1;
@@ -319,11 +368,17 @@ async fn a_snapshot_is_sent_in_the_order_of_its_keys() {
     machine.apply(stream::iter([entry])).await.unwrap();
     let live = live(&mut machine).await;
     let unversioned = live.unversioned.clone();
-    let mut chunks = read_chunks(live, Arc::new(SnapshotRate::new(u64::MAX)));
-    let mut keys = Vec::new();
-    while let Some(chunk) = chunks.recv().await {
-        let chunk = wire::Chunk::decode(chunk.unwrap().data).unwrap();
-        keys.extend(chunk.records.into_iter().map(|record| record.key));
+    let keys_after = |after: &[u8]| {
+        let mut keys = Vec::new();
+        let read = live.for_each_record(after, |key, _| {
+            keys.push(key);
+            Ok(())
+        });
+        read.map(|()| keys).unwrap()
+    };
+    let keys = keys_after(&[]);
+    for (at, key) in keys.iter().enumerate() {
+        assert_eq!(keys_after(key), keys[at + 1..]);
     }
     assert!(keys.is_sorted_by(|a, b| a < b));
     assert!(unversioned.iter().all(|(key, _)| keys.contains(key)));
@@ -340,7 +395,7 @@ async fn all_transfers_of_a_node_share_one_rate() {
     let mut transfers = Vec::new();
     for _ in 0..3 {
         let live = live(&mut machine).await;
-        let mut chunks = read_chunks(live, rate.clone());
+        let mut chunks = read_chunks(live, Position::default(), rate.clone());
         transfers.push(tokio::spawn(async move {
             let mut bytes = 0;
             while let Some(chunk) = chunks.recv().await {
@@ -379,7 +434,11 @@ async fn begun(bytes: u64, chunks: usize) -> (SnapshotChunks, TempDir) {
         header: Some(header),
         ..Default::default()
     };
-    let sent = read_chunks(live, Arc::new(SnapshotRate::new(u64::MAX)));
+    let sent = read_chunks(
+        live,
+        Position::default(),
+        Arc::new(SnapshotRate::new(u64::MAX)),
+    );
     let sent = ReceiverStream::new(sent).map(|chunk| chunk.unwrap());
     let sent = stream::once(std::future::ready(opening)).chain(sent.take(chunks));
     (Box::pin(sent), dir)
@@ -398,9 +457,9 @@ async fn deliver(group: &RaftGroup, bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_snapshot_of_a_later_leader_does_not_wait_for_a_silent_transfer() {
-    let (to, _dir) = receiver(Slow::default(), false).await;
+    let (to, _dir) = receiver(Slow::default()).await;
     let (opening, _lost_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, 0).await;
-    let mut silent = receive(to.group(), Box::pin(opening.chain(stream::pending())));
+    let mut silent = receive(&to.group(), Box::pin(opening.chain(stream::pending())));
     silent.recv().await.unwrap();
 
     let (chunks, _later_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, usize::MAX).await;
@@ -410,45 +469,50 @@ async fn the_snapshot_of_a_later_leader_does_not_wait_for_a_silent_transfer() {
         }
         chunk
     });
-    until_over(receive(to.group(), Box::pin(of_later_leader))).await;
+    until_over(receive(&to.group(), Box::pin(of_later_leader))).await;
     scripted::until("the later term", || to.group().term() == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_snapshot_is_removed_once_the_group_advances_without_it() {
-    let (to, dir) = receiver(Slow::default(), false).await;
-    let group = to.group();
-    let spool = dir.path().join("group-1.spool");
+    let (to, _dir) = receiver(Slow::default()).await;
+    let group = &to.group();
+    let has_part = async || {
+        let (chunks, _sender_dir) = begun(VALUE_BYTES, 0).await;
+        let mut acks = receive(group, chunks);
+        let wanted = acks.recv().await.unwrap().next_seq;
+        until_over(acks).await;
+        wanted > 0
+    };
     let (chunks, _sender_dir) = begun(4 * limits::SNAPSHOT_CHUNK_BYTES, 1).await;
     until_over(receive(group, chunks)).await;
-    group.remove_abandoned_spool().await;
-    assert!(spool.exists(), "the sender may come back");
+    group.remove_abandoned_snapshot().await;
+    assert!(has_part().await, "the sender may come back");
     let alone = BTreeMap::from([(1, Voter::default())]);
     group.initialize(alone).await.unwrap();
     scripted::until("a write", || group.election_state().0.leads).await;
     group.propose(scripted::put()).await.unwrap();
-    group.remove_abandoned_spool().await;
-    assert!(!spool.exists());
+    group.remove_abandoned_snapshot().await;
+    assert!(!has_part().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_does_not_fill_the_disk() {
-    let (to, dir) = receiver(Slow::default(), false).await;
-    let disk = to.group().disk_space();
+    let (to, _dir) = receiver(Slow::default()).await;
+    let group = to.group();
+    let disk = group.disk_space();
     let space = |free| Space {
         free,
         total: 1 << 40,
     };
-    // First a disk that is already full. Then a disk with too little space for both the spool file and the loaded
-    // state.
+    // First a disk that is already full. Then a disk with too little space.
     for free in [0, limits::LOAD_BYTES_MAX] {
         disk.record_measurement(&[space(free)], 1);
-        deliver(to.group(), 2 * limits::LOAD_BYTES_MAX).await;
-        assert!(!dir.path().join("group-1.spool").exists());
+        deliver(&to.group(), 2 * limits::LOAD_BYTES_MAX).await;
         assert_eq!(to.group().shared().snapshots_installed(), 0);
     }
     disk.record_measurement(&[space(0)], 1);
-    deliver(to.group(), limits::SNAPSHOT_CHUNK_BYTES).await;
+    deliver(&to.group(), limits::SNAPSHOT_CHUNK_BYTES).await;
     let installed = to.group().shared().snapshots_installed();
     assert_eq!(installed, 1, "a small snapshot may use the reserve");
 }
@@ -457,7 +521,7 @@ async fn a_snapshot_does_not_fill_the_disk() {
 async fn loading(to: &ToGroup, disk: &Slow) -> mpsc::Receiver<peer::SnapshotAck> {
     let (chunks, _sender_dir) = begun(4 * VALUE_BYTES, usize::MAX).await;
     disk.hangs.store(true, Ordering::Relaxed);
-    let acks = receive(to.group(), chunks);
+    let acks = receive(&to.group(), chunks);
     scripted::until("load", || disk.batches.load(Ordering::Relaxed) > 0).await;
     acks
 }
@@ -465,9 +529,10 @@ async fn loading(to: &ToGroup, disk: &Slow) -> mpsc::Receiver<peer::SnapshotAck>
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_votes_while_it_loads_a_snapshot() {
     let disk = Slow::default();
-    let (to, dir) = receiver(disk.clone(), false).await;
+    let (to, _dir) = receiver(disk.clone()).await;
     let acks = loading(&to, &disk).await;
-    let vote = to.group().handle_vote(peer::VoteRequest {
+    let group = to.group();
+    let vote = group.handle_vote(peer::VoteRequest {
         group_id: 1,
         vote: Some(peer::Vote {
             term: 2,
@@ -484,7 +549,6 @@ async fn a_node_votes_while_it_loads_a_snapshot() {
     until_over(acks).await;
     assert_eq!(to.group().shared().snapshots_installed(), 0);
     assert_eq!(to.group().leadership().borrow().stopped, None);
-    assert!(!dir.path().join("group-1.spool").exists());
 }
 
 /// Replicates the entries 0 to 9 as the sender of the snapshots, with `committed` as the commit index.
@@ -508,8 +572,8 @@ async fn replicate(group: &RaftGroup, committed: Option<u64>) {
 async fn entries_after_a_snapshot_are_applied_without_another_write() {
     for arrive_during_the_load in [false, true] {
         let disk = Slow::default();
-        let (to, dir) = receiver(disk.clone(), false).await;
-        let group = to.group();
+        let (to, _dir) = receiver(disk.clone()).await;
+        let group = &to.group();
         if arrive_during_the_load {
             let acks = loading(&to, &disk).await;
             replicate(group, None).await;
@@ -523,6 +587,5 @@ async fn entries_after_a_snapshot_are_applied_without_another_write() {
         scripted::until("state of the snapshot", || applied() == Some(3)).await;
         replicate(group, Some(9)).await;
         scripted::until("state of the log", || applied() == Some(9)).await;
-        assert!(!dir.path().join("group-1.spool").exists());
     }
 }

@@ -66,7 +66,7 @@ impl SharedState {
 
     /// Stops the store, and with it the node, if a disk error made the installation of a snapshot fail. Another attempt
     /// would fail too.
-    pub(in crate::raft) fn install_failed(&self, index: u64, error: &io::Error) {
+    pub(super) fn install_failed(&self, index: u64, error: &io::Error) {
         let cause = crate::cause_of(error);
         if cause != Cause::Other {
             let reason = format!("installing a snapshot at index {index}: {error}").into();

@@ -16,7 +16,6 @@ use holdfast_proto::{
 use holdfast_store::{
     engine::{Batch, Engine, EngineError, OpenEngine, Scan},
     memory_engine::MemoryDisk,
-    snapshot_file::SnapshotFile,
     state::StateOptions,
 };
 use holdfast_testing::until;
@@ -265,22 +264,23 @@ async fn a_hole_after_a_restart_and_after_a_snapshot_stops_the_group() {
     apply_at(&mut behind, [100, 101]).await.unwrap();
 }
 
-/// Returns a snapshot of the current state in a spool file, as a receiver has it after the last chunk.
-async fn received(machine: &GroupStateMachine, path: &Path) -> SnapshotData {
+/// Returns a snapshot of the current state in `store`, as a receiver has it after the last chunk.
+async fn received(machine: &GroupStateMachine, store: &StateStore) -> SnapshotData {
     let live = machine.live_snapshot().unwrap();
     let applied_record = live.applied_record().clone();
-    let mut chunks = snapshot::read_chunks(live.into(), Arc::new(SnapshotRate::new(u64::MAX)));
-    let mut spool = SnapshotFile::open_or_resume(path, "one").unwrap();
+    let rate = Arc::new(SnapshotRate::new(u64::MAX));
+    let mut chunks = snapshot::read_chunks(live.into(), snapshot::Position::default(), rate);
+    let mut intake = store.begin_intake().unwrap();
     while let Some(chunk) = chunks.recv().await {
-        let chunk = chunk.unwrap();
-        spool.append(chunk.seq, &chunk.data).unwrap();
+        let records = wire::Chunk::decode(chunk.unwrap().data).unwrap().records;
+        let writes = records.into_iter().map(|record| mvcc::Write {
+            key: record.key,
+            value: Some(record.value),
+        });
+        intake.write(writes.collect()).unwrap();
     }
-    spool.sync().unwrap();
-    SnapshotData::Spooled {
-        spool,
-        applied_record,
-        progress: Arc::default(),
-    }
+    let index = machine.applied.unwrap().index;
+    SnapshotData::Staged(intake.finish(index, applied_record).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -382,11 +382,10 @@ async fn every_read_beside_many_installs_is_of_one_state() {
             })
         })
         .collect();
-    let spools = tempfile::tempdir().unwrap();
     for revision in 3..53 {
         apply(&mut ahead, [put(&revision.to_string()), compact(revision)]).await;
         let meta = ahead.snapshot().unwrap().meta;
-        let received = received(&ahead, &spools.path().join("spool")).await;
+        let received = received(&ahead, shared.store()).await;
         behind.install_snapshot(&meta, received).await.unwrap();
     }
     done.store(true, Ordering::Relaxed);

@@ -85,7 +85,7 @@ impl Node {
     async fn start(log: Log) -> Self {
         let (dir, peers) = (tempfile::tempdir().unwrap(), Arc::new(Peers::default()));
         let (state, tuning) = (scripted::open_state(dir.path()), scripted::quiet());
-        let group = scripted::start(1, &log, state, peers.clone(), tuning, dir.path()).await;
+        let group = scripted::start(1, &log, state, peers.clone(), tuning).await;
         Self {
             group,
             peers,
