@@ -61,7 +61,7 @@ impl Inner {
             assigned,
         } = opened;
         let config = &self.context.config;
-        self.remove_spool_files()?;
+        self.remove_spool_files();
         let snapshot_rate = config.limits.snapshot_bytes_per_second_max;
         let surroundings = Arc::new(Surroundings {
             log: log.clone(),
@@ -129,13 +129,13 @@ impl Inner {
     }
 
     /// Removes the files in which an older program has collected the chunks of snapshots.
-    fn remove_spool_files(&self) -> Result<(), RunError> {
+    fn remove_spool_files(&self) {
         let path = self.context.data.path().join("incoming");
-        match std::fs::remove_dir_all(&path) {
-            Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-                Err(RunError::Directory { path, source })
-            }
-            _ => Ok(()),
+        // A failure must not stop the start: the directory may be a disk of its own.
+        if let Err(error) = std::fs::remove_dir_all(&path)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::info!(path = %path.display(), %error, "an unused directory was not removed");
         }
     }
 

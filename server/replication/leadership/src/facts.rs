@@ -37,7 +37,7 @@ pub struct Work {
     /// On a leader: the bytes of all groups' entries that have reached its followers, plus one for each chunk of a
     /// snapshot.
     pub arrived: u64,
-    /// On a leader: it sends a snapshot to a follower, or has just done so.
+    /// On a leader: a follower has lately stored a part of a snapshot, and needs more of it.
     pub sends_snapshot: bool,
 }
 

@@ -157,11 +157,12 @@ impl Tenure {
     fn hand_over_at(&mut self, facts: &Facts, progress: &Progress) -> Option<Instant> {
         let view = &facts.view;
         let fitter = fitter_voters(view, progress);
-        let is_only_far = fitter
-            .first()
-            .is_some_and(|node| weakness_against(view, *node) == Some(Weakness::Distance));
-        // A snapshot can fill the queues of the links, and the next leader would have to send it again.
-        if fitter.is_empty() || (is_only_far && facts.work.sends_snapshot) {
+        let weakness = fitter.first().and_then(|it| weakness_against(view, *it));
+        let is_only_far = weakness == Some(Weakness::Distance);
+        let has_poorer_links =
+            is_only_far || (weakness == Some(Weakness::Links) && view.reaches_quorum(view.me()));
+        // A snapshot can make a link seem slow or blocked, and the next leader would have to send it again.
+        if fitter.is_empty() || (has_poorer_links && facts.work.sends_snapshot) {
             self.outranked_since = None;
             return None;
         }

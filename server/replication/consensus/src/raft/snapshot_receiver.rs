@@ -365,7 +365,9 @@ impl RaftGroup {
             rank.1 = latest.1 + 1;
             *latest = rank.max(*latest);
         });
-        let mut receiver = self.receiving.lock().await;
+        // Behind a disk that hangs, the streams of a sender that tries again must not pile up.
+        let lock = async { Ok(self.receiving.lock().await) };
+        let mut receiver = unless(self.until_overtaken(rank), lock).await?;
         let ack = match &receiver.installed {
             Some((installed, ack)) if *installed == id => ack.clone(),
             _ => {

@@ -251,6 +251,7 @@ impl Transfer<'_> {
                 chunk = async { source?.recv().await }, if wants_more => {
                     let stopped = || io::Error::other("the reader of the snapshot stopped early");
                     let chunk = chunk.ok_or_else(stopped)??;
+                    self.tracker.announced(&chunk);
                     self.next_seq = chunk.seq + 1;
                     if chunk.last {
                         self.header.chunks = self.next_seq;

@@ -20,6 +20,8 @@ use crate::limits;
 
 /// How long the log keeps the entries for a follower that has not stored a single chunk. Its disk may hang for hours.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
+/// How long a transfer counts as moving after its last chunk. After an outage, TCP can pause for as long again.
+const MOVES_WITHIN: Duration = Duration::from_secs(30);
 
 /// Tracks which log entries must be kept for followers that receive a snapshot, and which must go despite slow
 /// followers.
@@ -44,7 +46,7 @@ struct Sent {
     after: u64,
     began: Instant,
     stage: Stage,
-    /// The last report. `None` until the follower has answered a chunk.
+    /// The last report. `None` until the follower has answered, and the first chunk is read.
     copy: Option<ReplicaCopy>,
 }
 
@@ -52,12 +54,10 @@ struct Sent {
 enum Stage {
     /// The follower has stored no chunk.
     Offered,
-    Moving,
+    /// It has last stored one at this time.
+    Moving(Instant),
     /// It has installed the snapshot, and has caught up once it has the entry `goal`.
-    CatchingUp {
-        goal: u64,
-        moved_at: Instant,
-    },
+    CatchingUp { goal: u64, moved_at: Instant },
 }
 
 /// The entries that a follower needs after its snapshot.
@@ -101,10 +101,11 @@ impl Sending {
         !self.snapshots.lock().is_empty()
     }
 
-    /// Returns whether a snapshot uses the link to a follower.
+    /// Returns whether a follower has lately stored a chunk, and needs more.
     pub(super) fn is_moving(&self) -> bool {
-        let snapshots = self.snapshots.lock();
-        snapshots.values().any(|sent| sent.stage == Stage::Moving)
+        let moves =
+            |sent: &Sent| matches!(sent.stage, Stage::Moving(at) if at.elapsed() < MOVES_WITHIN);
+        self.snapshots.lock().values().any(moves)
     }
 
     /// Returns what the followers need, and forgets those that have caught up or have stopped. `matched` has the last
@@ -146,7 +147,7 @@ impl Sending {
     pub(super) fn copies(&self, now: Instant) -> Vec<ReplicaCopy> {
         let snapshots = self.snapshots.lock();
         let copies = snapshots.values().filter_map(|sent| {
-            let is_running = matches!(sent.stage, Stage::Offered | Stage::Moving);
+            let is_running = matches!(sent.stage, Stage::Offered | Stage::Moving(_));
             let copy = sent.copy.filter(|_| is_running)?;
             let seconds = now.duration_since(sent.began).as_secs_f64().max(1.0);
             Some(ReplicaCopy {
@@ -181,10 +182,16 @@ impl Sending {
 }
 
 impl Tracker {
+    /// Records the snapshot's size from a chunk that is about to be sent. The log is kept up to that size.
+    pub(super) fn announced(&self, chunk: &peer::SnapshotChunk) {
+        self.update(|sent| sent.copy = sent.copy.or(Some(self.at(chunk))));
+    }
+
     /// Records that the follower has stored `chunk`.
     pub(super) fn delivered(&self, chunk: &peer::SnapshotChunk) {
         self.sending.chunks_stored.fetch_add(1, Ordering::Relaxed);
-        self.update(|sent| (sent.stage, sent.copy) = (Stage::Moving, Some(self.at(chunk))));
+        let (stage, copy) = (Stage::Moving(Instant::now()), Some(self.at(chunk)));
+        self.update(|sent| (sent.stage, sent.copy) = (stage, copy));
     }
 
     /// Records that the follower has no space for `chunk` and those after it.

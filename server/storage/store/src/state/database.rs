@@ -200,7 +200,6 @@ impl Database {
         drop(store.shared().replacing.lock());
         let base = store.shared().base();
         let (group, number) = (base.group(), base.number());
-        shared.garbage.claim(group, |_| false);
         shared.tick();
         // A group that was never flushed, and has no flush in progress, has no records in the engine.
         let is_in_engine =
@@ -218,6 +217,8 @@ impl Database {
         } else {
             shared.catalogue.lock().remove_current(group);
         }
+        // No interrupted load of this group goes on.
+        shared.garbage.claim(group, |_| false);
         self.inner.groups.lock().remove(&group);
         Ok(())
     }

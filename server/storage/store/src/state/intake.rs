@@ -226,8 +226,12 @@ fn carry_out(
     };
     let Some((index, record)) = end else {
         loader.abandon();
-        let garbage = &shared.database.garbage;
-        garbage.add_unfinished(group, number, bookmark);
+        let database = &shared.database;
+        let is_dropped = database.catalogue.lock().generation(group).is_none();
+        if is_dropped {
+            bookmark.clear();
+        }
+        database.garbage.add_unfinished(group, number, bookmark);
         return None;
     };
     loader.mark_applied(index, record);

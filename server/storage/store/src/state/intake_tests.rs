@@ -80,3 +80,15 @@ fn a_load_that_has_lost_a_record_does_not_go_on() {
         wait_until_removed(store, 1, LOADED);
     });
 }
+
+#[test]
+fn the_load_of_a_dropped_group_is_removed_at_once() {
+    let (_dir, database) = tests::new_database(Lsm::default());
+    let (dropped, other) = (database.group(1).unwrap(), database.group(2).unwrap());
+    let mut intake = dropped.begin_intake().unwrap();
+    intake.write(records(0..100)).unwrap();
+    intake.save("note".into()).unwrap();
+    database.drop_group(dropped).unwrap();
+    drop(intake);
+    wait_until_removed(&other, 1, LOADED);
+}
