@@ -134,6 +134,11 @@ pub trait Engine: Send + Sync {
     /// Returns the size of the database on disk.
     fn disk_bytes(&self) -> Result<u64, EngineError>;
 
+    /// Returns how many times the engine keeps each record on disk.
+    fn copies_of_each_record(&self) -> u64 {
+        1
+    }
+
     /// Estimates the bytes on disk of the records in `[start, end)`. An engine that cannot tell returns its whole
     /// size.
     fn range_bytes(&self, _start: &[u8], _end: &[u8]) -> Result<u64, EngineError> {

@@ -166,6 +166,11 @@ impl Engine for SledEngine {
         self.database.lost_file()
     }
 
+    /// One is in the journal, and one in sled.
+    fn copies_of_each_record(&self) -> u64 {
+        2
+    }
+
     fn disk_bytes(&self) -> Result<u64, EngineError> {
         self.database.disk_bytes()
     }

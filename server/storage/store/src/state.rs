@@ -370,6 +370,11 @@ impl StateStore {
         Ok(on_disk + layers.active.record_bytes() + frozen.map_or(0, |table| table.record_bytes()))
     }
 
+    /// Estimates the disk space that this store's engine needs for records of this size.
+    pub fn space_for(&self, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.database.shared.engine.copies_of_each_record())
+    }
+
     /// Returns the recorded durations of the flushes of the whole database.
     pub fn flush_durations(&self) -> &Durations {
         &self.database.shared.flush_durations

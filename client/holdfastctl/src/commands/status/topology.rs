@@ -106,7 +106,7 @@ fn copy_progress(copy: &ReplicaCopy) -> String {
     let size = |bytes: u64| output::size(bytes.cast_signed());
     let left = copy.total_bytes.saturating_sub(copy.done_bytes);
     if copy.lacks_space {
-        return format!("waits for {} of disk space", size(left));
+        return format!("waits for disk space for {} of data", size(left));
     }
     // Stay below 100%, because the sizes are estimates.
     let percent = (100 * copy.done_bytes / copy.total_bytes.max(1)).min(99);

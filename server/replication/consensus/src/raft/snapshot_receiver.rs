@@ -216,8 +216,8 @@ impl Stream<'_> {
         room: &mut Room,
         chunk: &peer::SnapshotChunk,
     ) -> Result<(), ReceiveError> {
-        let bytes = chunk.total_bytes.saturating_sub(chunk.done_bytes);
-        let disk_space = self.disk_space;
+        let left = chunk.total_bytes.saturating_sub(chunk.done_bytes);
+        let (bytes, disk_space) = (self.store.space_for(left), self.disk_space);
         let mut admits = || room.admits(disk_space.fits(bytes), Instant::now());
         if chunk.last || (chunk.total_bytes > 0 && is_small(chunk.total_bytes)) || admits() {
             return Ok(());
@@ -265,7 +265,8 @@ impl Receiver {
                 self.discard().await;
                 return Err(ReceiveError::NoSpace(bytes));
             }
-            stream.disk_space.take_stored(chunk.data.len() as u64);
+            let space = stream.store.space_for(chunk.data.len() as u64);
+            stream.disk_space.take_stored(space);
             ack = due(chunk.seq + 1);
             let partial = self.partial.take().expect("a stream has opened it");
             let (store, record) = (stream.store.clone(), stream.header.applied_record.clone());

@@ -67,7 +67,7 @@ fn a_copy_shows_its_progress_instead_of_a_lag() {
         Vec::from_iter(rows),
         [
             "2|a copy of users: 25% of 4.0 GiB, 8.0 MiB/s, about 6 min left",
-            "3|a copy of users: waits for 3.0 GiB of disk space"
+            "3|a copy of users: waits for disk space for 3.0 GiB of data"
         ]
     );
 }
@@ -131,7 +131,7 @@ fn json_has_every_field() {
     };
     assert_eq!(
         json(&response).to_string(),
-        r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","readers":[],"risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"role":"full","zone":"b"}]}"#
+        r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"copies":[],"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","readers":[],"risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"role":"full","zone":"b"}]}"#
     );
 }
 

@@ -20,6 +20,7 @@ use holdfast_proto::{
 use holdfast_store::{
     engine::{Batch, Engine, EngineError, OpenEngine, Scan},
     memory_engine::MemoryDisk,
+    sled_engine::Sled,
     state::{Database, StateOptions},
 };
 use holdfast_wal::Log;
@@ -153,7 +154,7 @@ impl Script for ToGroup {
 }
 
 /// Starts an empty group that receives snapshots.
-async fn receiver(engine: Slow) -> (Arc<ToGroup>, TempDir) {
+async fn receiver(engine: impl OpenEngine + 'static) -> (Arc<ToGroup>, TempDir) {
     let (to, dir) = (Arc::new(ToGroup::default()), tempfile::tempdir().unwrap());
     let log = scripted::open_log(&dir.path().join("log"));
     let store = scripted::open_state_on(&dir.path().join("state"), engine);
@@ -291,14 +292,15 @@ async fn a_transfer_goes_on_after_a_restart_of_its_receiver() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_does_not_fit_waits_after_its_first_chunk() {
-    let (to, _dir) = receiver(Slow::default()).await;
+    let (to, _dir) = receiver(Sled::default()).await;
     let set_free = |free| {
         let total = 1 << 40;
         to.group()
             .disk_space()
             .record_measurement(&[Space { free, total }], 0)
     };
-    set_free(STATE_BYTES / 100);
+    // That is enough for the records, but sled keeps each twice.
+    set_free(STATE_BYTES * 3 / 2);
     let sending = Arc::new(Sending::default());
     let make_space = async {
         let refused = || {
@@ -309,7 +311,7 @@ async fn a_snapshot_that_does_not_fit_waits_after_its_first_chunk() {
         };
         scripted::until("the refusal", refused).await;
         assert_eq!(sending.chunks_stored(), 0);
-        set_free(2 * STATE_BYTES);
+        set_free(3 * STATE_BYTES);
     };
     let (repeated, _) = tokio::join!(transfer(&to, STATE_BYTES, &sending), make_space);
     assert!(repeated < limits::SNAPSHOT_WINDOW_CHUNKS_MAX, "{repeated}");
