@@ -183,6 +183,12 @@ mod slow {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
             let history = cluster.write(8, 100).await;
+            // An earlier move is part of the first record, and causes no event.
+            until("the founders are on record", PATIENCE, async || {
+                let roster = cluster.node(3).read_json("identity.json")["roster"].take();
+                ensure(roster["version"].as_u64() > Some(0), &roster)
+            })
+            .await;
             for moved in [&[2][..], &[1, 2, 3]] {
                 let ports = [(); 3].map(|()| free_port());
                 let port = |id: u64| ports[id as usize - 1];
