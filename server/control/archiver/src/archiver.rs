@@ -279,8 +279,7 @@ impl Archiver {
         let bytes: u64 = changes.iter().map(|it| it.bytes).sum();
         // A base with a future timestamp is also due. Otherwise one wrong clock would stop the schedule.
         Duration::from_millis(time::now_ms().abs_diff(base.time_ms)) >= self.target.interval()
-            || changes.len() >= limits::BACKUP_CHANGE_OBJECTS_MAX
-            || bytes >= base.bytes.max(limits::BACKUP_CHANGE_BYTES_MIN)
+            || outweigh(changes.len(), bytes, base.bytes)
     }
 
     async fn write_base(&self, writer: &Writer, previous: Option<&Object>) -> Result<(), Stop> {
@@ -372,5 +371,27 @@ impl Archiver {
         let revision = running(&self.group)?.read().0.revisions.current;
         self.progress.applied(revision, time::now_ms());
         Ok(())
+    }
+}
+
+/// Returns whether so many objects with changes cost a restore more than a new base would.
+fn outweigh(objects: usize, bytes: u64, base_bytes: u64) -> bool {
+    let like_base = base_bytes / limits::BACKUP_BASE_BYTES_PER_CHANGE_OBJECT;
+    objects as u64 >= like_base.max(limits::BACKUP_CHANGE_OBJECTS_MAX as u64)
+        || bytes >= base_bytes.max(limits::BACKUP_CHANGE_BYTES_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bases_of_a_large_store_cost_no_more_a_day_than_those_of_a_small_one() {
+        let bytes_per_change = |base_bytes: u64| {
+            let due = (1..).find(|objects| outweigh(*objects, 0, base_bytes));
+            base_bytes / due.unwrap() as u64
+        };
+        assert!(bytes_per_change(1 << 30) < 128 << 10);
+        assert_eq!([4 << 30, 64 << 30].map(bytes_per_change), [128 << 10; 2]);
     }
 }

@@ -110,13 +110,17 @@ struct Writer<'a> {
 struct Written {
     number: u64,
     time_ms: u64,
+    at: Instant,
     catalog: Catalog,
     stored: Bytes,
 }
 
-fn advance_interval(catalog: &Catalog) -> Duration {
-    let by_size = limits::CATALOG_ADVANCE_PAUSE_PER_KEYSPACE * catalog.keyspaces.len() as u32;
-    by_size.max(limits::CATALOG_ADVANCE_EVERY_MIN)
+/// Returns the time between two raises of a catalog's revisions. `age_in_bucket` is 0 for a directory.
+fn advance_interval(keyspaces: usize, age_in_bucket: Duration) -> Duration {
+    let by_size = limits::CATALOG_ADVANCE_PAUSE_PER_KEYSPACE * keyspaces as u32;
+    let by_age = age_in_bucket / limits::CATALOG_ADVANCE_AGE_FRACTION;
+    let by_age = by_age.min(limits::CATALOG_ADVANCE_IN_BUCKET_EVERY_MAX);
+    by_size.max(by_age).max(limits::CATALOG_ADVANCE_EVERY_MIN)
 }
 
 impl Writer<'_> {
@@ -182,7 +186,9 @@ impl Writer<'_> {
         let (mut asked, mut checked) = (Instant::now(), Instant::now());
         loop {
             sleep(limits::BACKUP_CHANGES_EVERY).await;
-            if asked.elapsed() >= advance_interval(&last.catalog) && draft.may_be_behind() {
+            let age = (!opened.archive.is_directory()).then(|| last.at.elapsed());
+            let interval = advance_interval(last.catalog.keyspaces.len(), age.unwrap_or_default());
+            if asked.elapsed() >= interval && draft.may_be_behind() {
                 draft.learn(&self.leaders.report().await);
                 asked = Instant::now();
             }
@@ -239,8 +245,22 @@ impl Writer<'_> {
         Ok(Written {
             number,
             time_ms,
+            at: Instant::now(),
             catalog: draft.catalog.clone(),
             stored,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_gets_fewer_than_800_versions_of_a_catalog_a_day() {
+        let next = |age: &Duration| Some(*age + advance_interval(1, *age));
+        let ages = std::iter::successors(Some(Duration::ZERO), next);
+        let versions = ages.take_while(|age| age.as_secs() < 86_400).count();
+        assert!((720..800).contains(&versions), "{versions}");
     }
 }

@@ -30,6 +30,8 @@ pub const BACKUP_REVISIONS_MAX: i64 = 200_000;
 pub const BACKUP_UPLOADS_MAX: usize = 16;
 /// Change objects in the archive after the last base backup. At the bound: a new base is written.
 pub const BACKUP_CHANGE_OBJECTS_MAX: usize = 20_000;
+/// A large base allows more: one for so many of its bytes. A restore reads about as much in the time of one request.
+pub const BACKUP_BASE_BYTES_PER_CHANGE_OBJECT: u64 = 128 << 10;
 /// A new base backup is written when the archived changes exceed both this size and the size of the last base.
 pub const BACKUP_CHANGE_BYTES_MIN: u64 = 256 << 20;
 /// Longest wait for one step of an upload. The last step sends up to 30 MiB, which takes 126 s at 2 Mbit/s. At the bound:
@@ -72,3 +74,7 @@ pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;
 pub const CATALOG_ADVANCE_EVERY_MIN: Duration = Duration::from_secs(5);
 /// That interval, for each keyspace. So the bytes per second do not grow with the size of the catalog.
 pub const CATALOG_ADVANCE_PAUSE_PER_KEYSPACE: Duration = Duration::from_millis(30);
+/// In a bucket, that interval grows to this one while the catalog ages, because a bucket may keep each version.
+pub const CATALOG_ADVANCE_IN_BUCKET_EVERY_MAX: Duration = Duration::from_secs(120);
+/// Until then, the interval is the catalog's age divided by this number.
+pub const CATALOG_ADVANCE_AGE_FRACTION: u32 = 10;

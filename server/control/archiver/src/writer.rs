@@ -16,11 +16,12 @@ use holdfast_backup::{
     time,
 };
 use holdfast_consensus::group::Group;
+use holdfast_mvcc as mvcc;
 use holdfast_proto::v1::backup_times::Mark;
 use parking_lot::Mutex;
 
 use super::{
-    BackupError, Backups,
+    BackupError, Backups, blocking,
     changes::{self, Changes},
     digests,
     export::Export,
@@ -182,7 +183,7 @@ impl Writer {
         self.check().await
     }
 
-    /// Uploads the chunks that `next` reads from `source` as one object, and sets the object's size.
+    /// Uploads the chunks that `next` reads from `source` as one object, and replaces the object's estimated size.
     ///
     /// Reading the chunks advances `digest` to the object's last revision. If it then differs from `expected`, the
     /// upload is aborted.
@@ -282,7 +283,17 @@ impl Writer {
                 tokio::time::sleep(limits::BACKUP_TICK).await;
             }
         }
-        let pinned = export.pinned().later(base.through)?;
+        let (pinned, measured) = (
+            export.pinned().later(base.through)?,
+            export.pinned().later(base.through)?,
+        );
+        let size = move || {
+            Ok(mvcc::retained_bytes(
+                &measured.view()?,
+                measured.revision(),
+            )?)
+        };
+        base.bytes = blocking(size).await?;
         let export = export.for_archive(digest.clone(), self.backups.users_written_at());
         self.upload(&mut base, export, Export::next, (&digest, expected))
             .await?;

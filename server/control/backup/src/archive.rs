@@ -80,7 +80,7 @@ pub struct Object {
     pub through: i64,
     /// A time by which the revision `through` had been written, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The stored size. It is 0 until the object is written.
+    /// The stored size. Until the object is written, it is an estimate or 0.
     pub bytes: u64,
 }
 
@@ -131,6 +131,11 @@ impl Archive {
         Self { identities, ..self }
     }
 
+    /// Returns whether the archive is in a directory, and not in a bucket.
+    pub fn is_directory(&self) -> bool {
+        self.directory.is_some()
+    }
+
     /// Returns a handle to one history of a keyspace. The history may be empty.
     pub fn history(&self, keyspace: &str, id: &str) -> History {
         History {
@@ -167,6 +172,12 @@ impl Archive {
         names.sort();
         Ok(names)
     }
+}
+
+/// Returns the size of the parts in which an object of about `bytes` is uploaded. Some stores need equal parts.
+fn part_bytes(bytes: u64) -> usize {
+    let part = usize::try_from(bytes / limits::UPLOAD_PARTS_PLANNED_MAX).unwrap_or(usize::MAX);
+    part.max(limits::UPLOAD_PART_BYTES_MIN)
 }
 
 /// Reads a note (a one-line metadata file). Returns an empty string if it is missing or too long.
@@ -269,7 +280,8 @@ impl History {
 
     /// Begins to write an object.
     pub fn upload(&self, object: &Object, recipients: &Recipients) -> Upload {
-        let writer = BufWriter::new(self.store.clone(), self.path_of(object));
+        let (store, path) = (self.store.clone(), self.path_of(object));
+        let writer = BufWriter::with_capacity(store, path, part_bytes(object.bytes));
         Upload(
             writer.with_max_concurrency(2),
             recipients.sealer(),

@@ -20,6 +20,10 @@ pub const ETCD_INDEX_FRACTION: u64 = 24;
 pub const ETCD_INDEX_BYTES_MIN: usize = 32 * MIB;
 /// Bytes of keys and values that are sorted in memory for a snapshot of etcd. At the bound: they go to a file.
 pub const SORTED_RUN_BYTES: usize = 4 * MIB;
+/// Smallest part of an upload, except the last.
+pub const UPLOAD_PART_BYTES_MIN: usize = 10 * MIB;
+/// Parts of an upload, by its estimated size. S3 accepts twice as many. At the bound: the parts grow.
+pub const UPLOAD_PARTS_PLANNED_MAX: u64 = 5_000;
 /// Bytes that one request reads from an archive. Larger objects take several requests.
 pub const READ_BYTES_MAX: u64 = 4 * MIB as u64;
 /// Objects with changes that a restore downloads at the same time. At the bound: the next one waits.

@@ -263,3 +263,12 @@ async fn pruning_keeps_all_that_the_period_needs() {
     history.prune(period, now(u64::MAX)).await.unwrap();
     assert_eq!(ends().await, [20, 22]);
 }
+
+#[test]
+fn an_object_of_any_size_fits_into_the_parts_that_s3_accepts() {
+    assert_eq!(part_bytes(0), 10 << 20);
+    for gib in [1, 98, 99, 1_000, 5_000] {
+        let (estimate, real): (u64, u64) = (gib << 30, (gib << 30) * 3 / 2);
+        assert!(real / part_bytes(estimate) as u64 <= 10_000, "{gib} GiB");
+    }
+}
