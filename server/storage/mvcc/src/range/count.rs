@@ -22,6 +22,9 @@ const BOUNDARY_BYTES_MAX: usize = 512;
 /// The factor by which a bucket may grow. At the bound, a range that begins or ends in it gets new buckets.
 const BUCKET_GROWTH_MAX: i64 = 4;
 
+/// A bucket with more keys than this many of the smallest gets buckets of its own, when a range begins or ends in it.
+const BUCKET_SPLIT_FACTOR: i64 = 8;
+
 /// The beginning of a span that the read has walked already: it has `keys` keys before the record key `until`.
 pub(super) struct Seen {
     keys: i64,
@@ -51,7 +54,7 @@ pub(super) fn count<R: Reader>(
     };
     if known.revision == revision {
         cache.insert(known.clone());
-        return known.count(reader, span, seen);
+        return known.count(cache, reader, span, seen);
     }
     let saved = known.saved_keys(span, seen);
     // A small part of a range does not pay for the look-ups of the rest.
@@ -60,7 +63,7 @@ pub(super) fn count<R: Reader>(
     if let Some(moved) = base.at(cache, reader, revision, saved)? {
         let moved = Arc::new(moved);
         cache.insert(moved.clone());
-        return moved.count(reader, span, seen);
+        return moved.count(cache, reader, span, seen);
     }
     let walked = Counted::walk(cache, reader, span, seen, revision)?;
     if !walked.is_worth_caching() {
@@ -213,6 +216,7 @@ impl Counted {
     /// Counts the keys of a span that has a whole bucket. It scans only the buckets that the span covers partly.
     fn count<R: Reader>(
         &self,
+        cache: &KeyCounts,
         reader: &R,
         span: &Span,
         seen: &Seen,
@@ -221,7 +225,16 @@ impl Counted {
         let (first, last) = self.boundaries_in(start, &span.end);
         let before = between(start, &self.boundaries[first]);
         let after = between(&self.boundaries[last], &span.end);
-        for edge in [before, after].iter().filter(|it| it.start < it.end) {
+        for (edge, bucket) in [(&before, first.saturating_sub(1)), (&after, last)] {
+            if edge.start >= edge.end {
+                continue;
+            }
+            // The buckets grow with the range. If each page walked one, a listing would cost the square of its size.
+            if self.counts[bucket] > BUCKET_SPLIT_FACTOR * cache.bucket_keys {
+                let until = edge.start.clone();
+                keys += count(cache, reader, edge, &Seen { keys: 0, until }, self.revision)?;
+                continue;
+            }
             live::walk(reader, edge, self.revision, None, |_| {
                 keys += 1;
                 Ok(ControlFlow::Continue(()))

@@ -333,3 +333,30 @@ fn a_replica_that_does_not_answer_keeps_no_previous_values() {
     assert_eq!(previous(Asker::Waiting), (100, 100));
     assert_eq!(previous(Asker::Absent), (100, 0));
 }
+
+#[test]
+fn a_listing_costs_little_more_for_each_page_when_the_buckets_have_grown() {
+    const PAGES: usize = 300;
+    let [few, many] = [4_000, 200_000].map(|keys| {
+        let mut store = Store {
+            counts: KeyCounts::in_buckets_of(1),
+            ..Store::default()
+        };
+        (0..keys).for_each(|n| store.put(format!("q/{n:06}")));
+        let revisions = store.machine().revisions();
+        let count_from = |first: usize| {
+            let request = RangeRequest {
+                key: format!("q/{first:06}").into(),
+                range_end: "q0".into(),
+                limit: 1,
+                ..Default::default()
+            };
+            range(&store, revisions, &request).unwrap().count
+        };
+        count_from(0);
+        store.scanned.set(0);
+        (1..PAGES).for_each(|first| assert_eq!(count_from(first), (keys - first) as i64));
+        store.scanned.get()
+    });
+    assert!(many <= 3 * few, "{few} records, then {many}");
+}
