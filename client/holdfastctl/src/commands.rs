@@ -17,6 +17,7 @@ mod naming;
 pub mod operate;
 mod peers;
 pub mod placement;
+mod progress_line;
 pub mod restore;
 mod revocations;
 pub mod snapshot;

@@ -2,8 +2,14 @@
 //!
 //! The caller decides which range is valid, and what a time without a unit means. Sizes have only binary units,
 //! because `MB` is ambiguous. The arithmetic uses integers, so large values stay exact.
+//!
+//! It also words the progress of long jobs, so that all programs show it alike.
+
+mod progress;
 
 use std::time::Duration;
+
+pub use self::progress::{Progress, whole_time};
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 

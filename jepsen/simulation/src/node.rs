@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 use holdfast_config::RaftConfig;
 use holdfast_consensus::{
     group::{Failover, Group, GroupLimits, MemberVersions, Raising, Retention, keep_log_within},
-    raft::{NodeId, Parts, RaftGroup, SnapshotRate, Tuning},
+    raft::{EntryBudget, NodeId, Parts, RaftGroup, SnapshotRate, Tuning},
 };
 use holdfast_detector::stepped::SteppedDetector;
 use holdfast_host::{
@@ -42,6 +42,10 @@ use crate::{
 const DISK_BYTES: u64 = 1 << 40;
 const DISK_RESERVE_BYTES: u64 = 1 << 30;
 const SEGMENT_BYTES: u32 = 16 << 10;
+/// Small enough that the large writes of a run use it up.
+const ENTRY_BUDGET_BYTES: usize = 256 << 10;
+/// Small enough that most snapshots have several chunks.
+const SNAPSHOT_CHUNK_BYTES: usize = 16 << 10;
 /// How often the state store looks for tables to flush.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -87,7 +91,7 @@ impl Settings {
             max_payload_entries: self.entries_per_message,
             append_silence_max: production::APPEND_SILENCE_MAX,
             snapshot_stall_max: production::SNAPSHOT_STALL_MAX,
-            snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX)),
+            snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX).in_chunks_of(SNAPSHOT_CHUNK_BYTES)),
         };
         match self.timers {
             Timers::Default => default,
@@ -214,6 +218,7 @@ impl Node {
             disk_space: disk_space.clone(),
             acked_states: Arc::default(),
             version_cache: Arc::default(),
+            entry_budget: EntryBudget::new(ENTRY_BUDGET_BYTES),
             stall_monitor,
         });
         let versions = MemberVersions::new(node);

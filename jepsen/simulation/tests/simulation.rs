@@ -58,16 +58,16 @@ fn a_node_outside_the_core_that_stops_serving_fails_the_run() {
 /// Round trips of 500 ms leave little of the bound for the election, after the probes have found the fault.
 #[test]
 fn writes_go_on_in_time_after_a_far_leader_has_lost_its_large_packets() {
-    let output = simulation("run 28344791");
-    let situation = "Mixed [Distance, LargePacketsLost] since 5.320s, core [2, 3]";
+    let output = simulation("run 1597");
+    let situation = "Mixed [Distance, LargePacketsLost] since 5.646s, core [2, 3]";
     assert!(output.contains(situation), "another run: {output}");
 }
 
 /// The failed leader's small entries still arrive, while each poll of the other voters takes 700 ms.
 #[test]
 fn a_leader_that_goes_on_sending_does_not_delay_the_election_of_its_successor() {
-    let output = simulation("run 6286");
-    let situation = "Mixed [Distance, Starvation, LargePacketsLost, Crash] since 5.751s";
+    let output = simulation("run 1978");
+    let situation = "Mixed [Distance, LargePacketsLost] since 6.207s, core [2, 3, 4, 5]";
     assert!(output.contains(situation), "another run: {output}");
 }
 

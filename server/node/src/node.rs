@@ -65,6 +65,7 @@ mod joining;
 mod leaving;
 mod lifecycle;
 mod lost_files;
+mod lost_state;
 mod opening;
 mod quarantine;
 mod quota;
@@ -299,7 +300,7 @@ impl Node {
             .with_import(import.as_ref().map(|it| it.answer()), &tls.peers)
             .serve(
                 context.config.node.clone(),
-                shares.peers_max,
+                (shares.peers_max, context.config.memory().peer_window),
                 tls.peers.clone(),
                 detector.connection_sender(),
             )

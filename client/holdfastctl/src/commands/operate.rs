@@ -32,7 +32,6 @@ use holdfast_client::Client;
 
 pub(super) use self::{
     start_command::StartCommand,
-    waiting::whole_time,
     {notes::Notes, start_command::quote},
 };
 use crate::{

@@ -1,5 +1,6 @@
 //! The HTTP/2 connections from one process to its peers, as `holdfast-transport` keeps them. Each is opened before it
-//! is needed, and closed when its pings get no answer.
+//! is needed, and closed when its pings get no answer. The real transport pings only during calls, and tries an idle
+//! connection when its peer returns.
 
 use std::{
     collections::BTreeMap,

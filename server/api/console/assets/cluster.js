@@ -2,7 +2,7 @@
 
 import { members, report, watchPeers } from "./api.js";
 import { badge, element, link, notice } from "./dom.js";
-import { count } from "./format.js";
+import { count, duration, size } from "./format.js";
 
 /** @import { Message } from "./api.js" */
 /** @typedef {[import("./dom.js").Tone, string]} State */
@@ -151,6 +151,8 @@ export class Cluster {
   /** How far a node's replica of a keyspace is. @param {Message} keyspace @param {string} id */
   progress(keyspace, id) {
     if (this.isDown(id)) return badge(...this.nodeState(id));
+    const copy = keyspace.copies?.find((/** @type {Message} */ it) => it.node_id === id);
+    if (copy) return copyProgress(copy);
     const lag = keyspace.leader === id ? 0 : lagOf(keyspace, id);
     if (lag === undefined) return badge("bad", "not replicating");
     return lag > ENTRIES_IN_FLIGHT ? badge("warn", `${count(lag)} entries behind`) : badge("good", "current");
@@ -165,6 +167,17 @@ export class Cluster {
     }
     return worst;
   }
+}
+
+/** @param {Message} copy */
+function copyProgress(copy) {
+  const [done, total] = [Number(copy.done_bytes ?? 0), Number(copy.total_bytes ?? 0)];
+  const [speed, left] = [Number(copy.bytes_per_second ?? 0), Math.max(0, total - done)];
+  if (copy.lacks_space) return badge("bad", `waits for disk space for ${size(left)}`);
+  // Stay below 100%, because the sizes are estimates.
+  const share = `copying: ${Math.min(99, Math.floor((100 * done) / Math.max(1, total)))}% of ${size(total)}`;
+  if (!speed) return badge("warn", share);
+  return badge("warn", `${share}, ${size(speed)}/s, about ${duration(1000 * Math.ceil(left / speed))} left`);
 }
 
 /** @param {Message} keyspace @param {string} id */

@@ -35,6 +35,7 @@ use holdfast_restore::{
     operation::{self, Operation},
     survey,
 };
+use holdfast_units::Progress;
 use tokio::time::sleep;
 
 use self::own_cluster::OwnCluster;
@@ -289,7 +290,9 @@ impl FirstRestore {
             from => format!("{from}: {error}"),
         })?;
         log_plan(&operation.plan);
-        Ok(operation.run(cluster, &mut log_progress()).await?)
+        Ok(operation
+            .run(cluster, &mut report_progress(cluster))
+            .await?)
     }
 
     async fn open(&self, config: &RestoreConfig, location: &Location) -> Result<Opened, Failure> {
@@ -329,19 +332,19 @@ fn log_plan(plan: &Plan) {
     }
 }
 
-fn log_progress() -> impl FnMut(Event<'_>) + Send {
-    let mut logged_at = Instant::now();
-    move |event| {
-        if let Event::Loading(step, keys) = event
-            && logged_at.elapsed() >= limits::FIRST_RESTORE_PROGRESS_INTERVAL
-        {
-            logged_at = Instant::now();
-            tracing::info!(
-                keyspace = step.saved.target,
-                keys,
-                of = step.saved.contents.keys,
-                "restore: loading"
-            );
+/// Reports the progress in the log, and in the reason that probes and refused calls give.
+fn report_progress(cluster: &OwnCluster) -> impl FnMut(Event<'_>) + Send {
+    let (mut began, mut reported_at) = (Instant::now(), Instant::now());
+    move |event| match event {
+        Event::Restored { .. } => began = Instant::now(),
+        Event::Loading(..) if reported_at.elapsed() < limits::FIRST_RESTORE_PROGRESS_INTERVAL => {}
+        Event::Loading(step, keys) => {
+            reported_at = Instant::now();
+            let (keyspace, of) = (&step.saved.target, step.saved.contents.keys);
+            let progress = Progress::after(began.elapsed(), keys, of);
+            let progress = progress.describe(|count| format!("{count} keys"));
+            tracing::info!(keyspace, keys, of, progress, "restore: loading");
+            cluster.hold(Some(format!("{}; loading {progress}", waiting_text(""))));
         }
     }
 }

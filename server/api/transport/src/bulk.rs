@@ -2,7 +2,7 @@
 //!
 //! A ping waits behind the data of its own connection, for many seconds on a thin link. So a late answer proves
 //! nothing. Instead, the peer reports on another connection how many bytes have arrived (`leader_poll.rs`). A
-//! connection is closed when it is silent and that number stands still.
+//! connection with a call in progress is closed when it is silent and that number stands still.
 
 use std::{
     io,
@@ -24,6 +24,7 @@ use tower::ServiceExt;
 use crate::{
     limits,
     route::{Lane, Route},
+    traffic::OpenCalls,
 };
 
 /// Creates a channel that connects on first use. `progress` has the peer's reports of how many bytes have arrived.
@@ -32,12 +33,13 @@ pub(super) fn channel(
     lane: Lane,
     endpoint: &Endpoint,
     progress: Arc<Progress>,
+    calls: OpenCalls,
 ) -> Channel {
-    // Pings are still sent, so that a healthy idle connection is not silent.
+    // Pings are still sent, so that a healthy connection is not silent during a pause of its call.
     let endpoint = endpoint
         .clone()
         .keep_alive_timeout(limits::BULK_PING_WAIT_MAX);
-    let watch = move |connection| Watched::new(connection, progress.clone());
+    let watch = move |connection| Watched::new(connection, progress.clone(), calls.clone());
     connect_over(&endpoint, route.connector(lane).map_response(watch))
 }
 
@@ -46,6 +48,7 @@ struct Watched<S> {
     socket: S,
     progress: Arc<Progress>,
     progress_seen: Option<Instant>,
+    calls: OpenCalls,
     checks: Ticks,
     /// The number of checks in a row without input or progress. Checks are counted instead of time, so that a pause of
     /// this process closes no connection.
@@ -53,11 +56,12 @@ struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    fn new(socket: S, progress: Arc<Progress>) -> Self {
+    fn new(socket: S, progress: Arc<Progress>, calls: OpenCalls) -> Self {
         Self {
             socket,
             progress,
             progress_seen: None,
+            calls,
             checks: Ticks::every(limits::BULK_CHECK_EVERY),
             silent_checks: 0,
         }
@@ -76,7 +80,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         }
         while self.checks.poll_tick(cx).is_ready() {
             let latest = self.progress.latest();
-            if std::mem::replace(&mut self.progress_seen, latest) != latest {
+            if std::mem::replace(&mut self.progress_seen, latest) != latest || self.calls.is_empty()
+            {
                 self.silent_checks = 0;
             }
             self.silent_checks += 1;
@@ -102,7 +107,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_ends_only_after_both_input_and_progress_have_stopped() {
         let ((near, mut far), progress) = (tokio::io::duplex(64), Arc::new(Progress::default()));
-        let mut connection = Watched::new(near, progress.clone());
+        let calls = OpenCalls::default();
+        let mut connection = Watched::new(near, progress.clone(), calls.clone());
+        let unused = tokio::time::timeout(Duration::from_secs(60), connection.read_u8()).await;
+        assert!(unused.is_err(), "without a call, it may be silent");
+        let _call = calls.begin();
         let start = Instant::now();
         tokio::spawn(async move {
             for second in 0.. {

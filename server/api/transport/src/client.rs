@@ -103,6 +103,11 @@ impl GrpcTransport {
         self.reporter.get().map_or(near, |it| it.patience(near))
     }
 
+    /// Returns whether this node and `peer` are both unused, and their link is sound.
+    pub(super) fn is_quiet(&self, peer: NodeId) -> bool {
+        self.reporter.get().is_some_and(|it| it.is_quiet(peer))
+    }
+
     /// Replaces the set of peers. A peer with an unchanged address keeps its connections.
     pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), AddressError> {
         let mut peers = BTreeMap::new();
@@ -218,10 +223,9 @@ impl GrpcTransport {
     pub async fn fetch_snapshot(
         &self,
         from: NodeId,
-        group_id: u64,
+        request: peer::FetchSnapshotRequest,
     ) -> Result<BoxStream<peer::SnapshotChunk>, TransportError> {
         let mut client = self.peer(from)?.snapshots.clone();
-        let request = peer::FetchSnapshotRequest { group_id };
         let answer = client.fetch_snapshot(request).await;
         let chunks = answer.map_err(|status| failed(from, &status))?.into_inner();
         Ok(Box::pin(

@@ -25,7 +25,7 @@ use crate::{
     link::{Carried, Link},
     route::{Lane, Route},
     signature::{Calls, Sender, Signature},
-    traffic::{Counted, Traffic},
+    traffic::{Counted, OpenCalls, Traffic},
 };
 
 /// The member id and URL of a peer.
@@ -78,27 +78,29 @@ impl PeerConnection {
             .map_err(|_| AddressError(peer.clone()))?
             .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
             .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
+            // Most connections are idle, and their pings would cost more than all heartbeats. After a failed probe,
+            // `reachability.rs` tries each of them.
+            .keep_alive_while_idle(false)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES);
         let traffic = Traffic::default();
-        let client_of = |calls| {
+        let client_of = |(calls, open): (Calls, OpenCalls)| {
             let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-            PeerClient::new(Counted::client(calls, traffic.clone()))
+            PeerClient::new(Counted::client(calls, traffic.clone(), open))
                 .max_decoding_message_size(message_max)
                 .max_encoding_message_size(message_max)
         };
         let [append_progress, snapshot_progress] = <[Arc<Progress>; 2]>::default();
         let mut lanes = Vec::new();
         let mut add = |lane| {
+            let open = OpenCalls::default();
+            let bulk = |progress| bulk::channel(&route, lane, &endpoint, progress, open.clone());
             let channel = match lane {
-                Lane::Appends => bulk::channel(&route, lane, &endpoint, append_progress.clone()),
-                Lane::Snapshots => {
-                    bulk::channel(&route, lane, &endpoint, snapshot_progress.clone())
-                }
+                Lane::Appends => bulk(append_progress.clone()),
+                Lane::Snapshots => bulk(snapshot_progress.clone()),
                 _ => connect_over(&with_windows(endpoint.clone(), lane), route.connector(lane)),
             };
-            let calls = Calls::new(channel, Signature::new(sender, peer.id));
+            let calls = (Calls::new(channel, Signature::new(sender, peer.id)), open);
             lanes.push((lane, client_of(calls.clone())));
             calls
         };
@@ -128,9 +130,9 @@ impl PeerConnection {
             appends: client_of(add(Lane::Appends)),
             unreached: Arc::default(),
             snapshots: client_of(add(Lane::Snapshots)),
-            calls: add(Lane::Calls),
-            narrow_calls: add(Lane::NarrowCalls),
-            watches: add(Lane::Watches),
+            calls: add(Lane::Calls).0,
+            narrow_calls: add(Lane::NarrowCalls).0,
+            watches: add(Lane::Watches).0,
             lanes,
             route,
             traffic,

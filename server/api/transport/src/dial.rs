@@ -70,6 +70,9 @@ pub(super) async fn dial(
     name.prefer(address);
     // This fails only if the connection has ended. The first read shows that.
     let _ = socket.set_nodelay(true);
+    // Some sandboxes lack this option. The connection works without it.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(limits::PEER_UNSENT_BYTES_MAX);
     match timeout_at(deadline, dialer.open(name.host(), socket)).await {
         Ok(Ok(connection)) => Ok((connection, address)),
         Ok(Err(error)) => Err(DialError::Tls(error.to_string())),

@@ -3,13 +3,27 @@
 //! The calls start at multiples of their period on the wall clock. Only the cost depends on that clock: however wrong
 //! it is, and however it jumps, no wait is longer than the period.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use holdfast_consensus::raft::NodeId;
 use tokio::time::{Sleep, sleep};
+
+use crate::{client::GrpcTransport, limits};
 
 /// Waits until the next call with this period is due.
 pub(super) fn next(period: Duration) -> Sleep {
     sleep(wait_at(UNIX_EPOCH.elapsed().unwrap_or_default(), period))
+}
+
+impl GrpcTransport {
+    /// Waits for the next call to `peer` that has this `period`. Most such calls are left out on a quiet link.
+    pub(super) async fn until_due_unless_quiet(&self, peer: NodeId, period: Duration) {
+        let last = Instant::now() + limits::QUIET_CALL_INTERVAL - period;
+        next(period).await;
+        while self.is_quiet(peer) && Instant::now() < last {
+            next(period).await;
+        }
+    }
 }
 
 fn wait_at(wall_clock: Duration, period: Duration) -> Duration {

@@ -85,6 +85,12 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
                 group.learn_from_poll(peer, &led, asked);
             }
         }
+        let leads_nothing = led_there.is_empty();
         keyspaces.led.record(peer, led_there);
+        if leads_nothing && transport.is_quiet(peer) {
+            // An election is written to the log, which ends the quiet.
+            let period = limits::LEADERS_ASKED_EVERY;
+            transport.until_due_unless_quiet(peer, period).await;
+        }
     }
 }

@@ -29,15 +29,15 @@ pub const PEER_MESSAGE_BYTES_MAX: u64 = 32 * MIB;
 /// Largest reply to a forwarded write, in bytes. For a larger reply the caller gets "outcome unknown".
 pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
 
-/// Interval between two HTTP/2 pings to a peer.
+/// Interval between two HTTP/2 pings on a connection that has a call in progress.
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time in which a peer must answer a ping. After it the connection is closed. It may be fixed because a ping needs one
 /// round trip and no sync.
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two checks of a connection for entries or snapshots.
 pub const BULK_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Most checks in a row at which a connection for entries or snapshots is silent and makes no progress. At the bound it
-/// is closed. It may be fixed because the answers to pings count as input.
+/// Most checks in a row at which a connection for entries or snapshots has a call, is silent and makes no progress. At
+/// the bound it is closed. It may be fixed because the answers to pings count as input.
 pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
 /// Time for which a ping on a connection for entries or snapshots may wait behind data. After it the connection is
 /// closed.
@@ -48,6 +48,8 @@ pub const COMPRESSED_BYTES_MIN: usize = 512;
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two probes to a peer that has answered the last one, and that calls this node.
 pub const PEER_PROBE_INTERVAL_QUIET: Duration = Duration::from_secs(5);
+/// Time between two other periodic calls of one kind, while both nodes are unused.
+pub const QUIET_CALL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a reachability probe, plus the distance.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
 /// Time for which probes must fail before a peer is logged as unreachable, or dials before a warning. Plus the
@@ -61,11 +63,16 @@ pub const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// After a failed attempt to reach a peer, no group tries again for this long. This is also the longest extra delay in
 /// noticing that the peer is back.
 pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);
+/// Unsent bytes that the kernel holds for a connection to a peer. At the bound the rest waits in HTTP/2, where the streams
+/// take turns. So on a thin link, the entries of one keyspace pass a bulk import into another.
+pub const PEER_UNSENT_BYTES_MAX: u32 = 32 * 1024;
 /// HTTP/2 flow control window of each stream to a peer. The sender waits when it is full.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
 /// HTTP/2 flow control window of each peer connection, shared by its streams. A stalled stream holds only its own
 /// window, so other streams proceed until 64 have stalled. Only received, unread bytes use memory.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
+/// The peer port's windows follow the node's memory. It takes at least this many stalled streams to block a connection.
+pub const PEER_STALLED_STREAMS_MIN: u32 = 4;
 
 /// HTTP/2 flow control window of a forwarded read while many others are in flight. The windows of all such reads fit
 /// into the connection's window, so a slow client blocks no other.

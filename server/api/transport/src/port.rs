@@ -70,11 +70,12 @@ impl PeerPort {
         self
     }
 
-    /// Listens for at most `connections_max` connections. Passes failure detector connections to `detector`.
+    /// Listens for at most `connections_max` connections, each with up to `window_bytes` unread. Passes failure
+    /// detector connections to `detector`.
     pub fn serve(
         self,
         node: NodeConfig,
-        connections_max: usize,
+        (connections_max, window_bytes): (usize, usize),
         tls: PortTls,
         detector: ConnectionSender,
     ) -> BoxFuture<'static, Result<Serving, ServeError>> {
@@ -88,7 +89,7 @@ impl PeerPort {
                 Some(detector),
             )
             .map(|connection| connection.map(Gathering::new));
-            let router = peer_builder().add_routes(self.routes);
+            let router = peer_builder(window_bytes).add_routes(self.routes);
             Ok(run("peers", |stopped| {
                 Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
             }))
@@ -112,15 +113,17 @@ pub(super) fn serve_without_cluster(
             None,
         )
         .map(|connection| connection.map(Gathering::new));
-        let router = peer_builder().add_routes(routes);
+        let router = peer_builder(limits::PEER_STREAM_WINDOW_BYTES as usize).add_routes(routes);
         Ok(run("peers", |stopped| {
             Box::pin(router.serve_with_incoming_shutdown(incoming, stopped))
         }))
     })
 }
 
-/// Returns a gRPC server builder with the keep-alive and flow control settings for peers.
-pub(super) fn peer_builder() -> Server {
+/// Returns a gRPC server builder for peers, whose connections may each have `window_bytes` unread.
+pub(super) fn peer_builder(window_bytes: usize) -> Server {
+    let window = u32::try_from(window_bytes).unwrap_or(u32::MAX);
+    let stream_window = window / limits::PEER_STALLED_STREAMS_MIN;
     Server::builder()
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
@@ -128,6 +131,6 @@ pub(super) fn peer_builder() -> Server {
         .max_concurrent_streams(limits::PEER_STREAMS_MAX)
         .http2_max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
-        .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(window.min(limits::PEER_CONNECTION_WINDOW_BYTES))
+        .initial_stream_window_size(stream_window.min(limits::PEER_STREAM_WINDOW_BYTES))
 }

@@ -95,7 +95,7 @@ async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
         let is_heard = transport
             .heard
             .within(peer.id, 2 * limits::PEER_PROBE_INTERVAL);
-        if is_heard
+        if (is_heard || transport.is_quiet(peer.id))
             && connection.are_all_open()
             && answered_at.is_some_and(|at| at.elapsed() < limits::PEER_PROBE_INTERVAL_QUIET)
         {

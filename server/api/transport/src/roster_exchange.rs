@@ -1,6 +1,6 @@
 //! Spreads the member list (the roster) between nodes, and finds out which processes run at the members' addresses.
 //!
-//! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a returning node learns of
+//! Periodically, and after each change, a node exchanges [`RosterNews`] with each peer. So a returning node learns of
 //! new members, and a removed node learns that it was removed. The sender may be unknown, but a roster or an
 //! address is taken only from a node that the standing has recognized.
 
@@ -29,7 +29,7 @@ use super::{
     GrpcTransport, Sender, applying::connect, client::within, evidence::Examiner,
     participation::Participation, trust::to_any_node,
 };
-use crate::{in_step, limits};
+use crate::limits;
 
 /// The client and server side of the periodic roster exchange between nodes.
 pub struct Gossip {
@@ -69,10 +69,14 @@ impl Gossip {
             changes.borrow_and_update();
             let news = self.exchange_with(peer, version).await.ok();
             let news = news.filter(|_| self.relation_at(peer) == Relation::Member);
-            let pause = if news.is_some() && self.participation.cluster_serves() {
-                in_step::next(limits::GOSSIP_INTERVAL)
-            } else {
-                tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL)
+            let is_settled = news.is_some() && self.participation.cluster_serves();
+            let pause = async {
+                if is_settled {
+                    let period = limits::GOSSIP_INTERVAL;
+                    self.transport.until_due_unless_quiet(peer, period).await;
+                } else {
+                    tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL).await;
+                }
             };
             version = news.map_or(0, |news| news.version);
             tokio::select! {

@@ -352,7 +352,9 @@ impl Peer for PeerServer {
         let group = self.group(request.get_ref().group_id)?;
         let allowed = zones::check(&self.gossip.membership.registry, &group, from);
         allowed.map_err(Status::permission_denied)?;
-        let chunks = group.raft().stream_snapshot().await.map_err(status)?;
+        let chunks = group.raft().stream_snapshot(from, request.into_inner());
+        let chunks = chunks.await.map_err(status)?;
+        let chunks = chunks.ok_or_else(|| Status::failed_precondition("ask another node"))?;
         let chunks = chunks.map(move |chunk| {
             chunk
                 .map(&compress)

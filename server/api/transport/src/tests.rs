@@ -180,7 +180,7 @@ fn serve() -> std::net::SocketAddr {
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
     let service = PeerGrpc::new(PartlyStalled).max_decoding_message_size(message_max);
     tokio::spawn(
-        peer_builder()
+        peer_builder(4 << 20)
             .add_service(service)
             .serve_with_incoming(incoming),
     );

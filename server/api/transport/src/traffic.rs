@@ -44,6 +44,25 @@ impl Traffic {
     }
 }
 
+/// Tells whether a connection has a call in progress. Clones tell the same.
+#[derive(Clone, Default)]
+#[allow(
+    clippy::redundant_allocation,
+    reason = "the inner count is that of the calls"
+)]
+pub(crate) struct OpenCalls(Arc<Arc<()>>);
+
+impl OpenCalls {
+    /// Counts a call until the result is dropped.
+    pub(crate) fn begin(&self) -> Arc<()> {
+        Arc::clone(&self.0)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        Arc::<()>::strong_count(&self.0) == 1
+    }
+}
+
 /// Finds the counters for the request and the response of a call.
 type Counters = Arc<dyn Fn(&Request<Body>) -> [Vec<Arc<AtomicU64>>; 2] + Send + Sync>;
 
@@ -52,16 +71,20 @@ type Counters = Arc<dyn Fn(&Request<Body>) -> [Vec<Arc<AtomicU64>>; 2] + Send + 
 pub(crate) struct Counted<S> {
     inner: S,
     counters: Counters,
+    open: OpenCalls,
 }
 
 impl<S> Counted<S> {
     /// Counts the calls to one peer.
-    pub(crate) fn client(inner: S, traffic: Traffic) -> Self {
+    pub(crate) fn client(inner: S, traffic: Traffic, open: OpenCalls) -> Self {
         let counters = move |_: &Request<Body>| {
             [&traffic.sent_bytes, &traffic.received_bytes].map(|it| vec![it.clone()])
         };
-        let counters = Arc::new(counters);
-        Self { inner, counters }
+        Self {
+            inner,
+            counters: Arc::new(counters),
+            open,
+        }
     }
 
     /// Counts the calls from those peers that `find` knows.
@@ -83,16 +106,21 @@ impl<S> Counted<S> {
             }
             [asked, vec![traffic.sent_bytes]]
         };
-        let counters = Arc::new(counters);
-        Self { inner, counters }
+        Self {
+            inner,
+            counters: Arc::new(counters),
+            open: OpenCalls::default(),
+        }
     }
 }
 
-fn counted<B>(body: B, counters: Vec<Arc<AtomicU64>>) -> Body
+/// Counts the bytes of a body, and holds `call` for as long as the body exists.
+fn counted<B>(body: B, counters: Vec<Arc<AtomicU64>>, call: Option<Arc<()>>) -> Body
 where
     B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static,
 {
     Body::new(body.map_frame(move |frame| {
+        let _held = &call;
         let length = frame.data_ref().map_or(0, Bytes::len);
         for bytes in &counters {
             bytes.fetch_add(length as u64, Ordering::Relaxed);
@@ -120,8 +148,11 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let [asked, answered] = (self.counters)(&request);
-        let response = self.inner.call(request.map(|body| counted(body, asked)));
-        let count = |response: Response<B>| response.map(|body| counted(body, answered));
+        let response = self
+            .inner
+            .call(request.map(|body| counted(body, asked, None)));
+        let call = Some(self.open.begin());
+        let count = |response: Response<B>| response.map(|body| counted(body, answered, call));
         response.map_ok(count).boxed()
     }
 }

@@ -22,5 +22,5 @@ pub mod ticks;
 pub use self::{
     cause::Cause,
     durations::Durations,
-    stall_monitor::{Part, StallMonitor, Working},
+    stall_monitor::{Activity, Part, StallMonitor, Working},
 };

@@ -5,6 +5,8 @@
 //!
 //! A disk that is slow but makes progress counts too. Several slow syncs in a row count as one stall, until a sync is
 //! fast.
+//!
+//! The detector also learns here how busy the node is, and chooses the pace of its heartbeats by that.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -29,6 +31,17 @@ impl Part {
     pub const ALL: [Self; 3] = [Self::LogSync, Self::Apply, Self::EventLoop];
 }
 
+/// How much depends on a node's heartbeats.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Activity {
+    /// The log has been written lately.
+    pub writes: bool,
+    /// Since the last look, a request or a transfer has waited for another node.
+    pub needs_peers: bool,
+    /// The node leads a group.
+    pub leads: bool,
+}
+
 /// Records when each component of a node began its current work.
 ///
 /// - Times are stored in nanoseconds since `epoch`, plus one. 0 means that no time is set.
@@ -50,6 +63,8 @@ pub struct StallMonitor {
     beat: AtomicU64,
     /// The node still runs, but has withdrawn from its cluster.
     stays_out: AtomicBool,
+    needs_peers: AtomicBool,
+    leads: AtomicBool,
 }
 
 impl Default for StallMonitor {
@@ -64,6 +79,8 @@ impl Default for StallMonitor {
             applies: Slots::default(),
             beat: AtomicU64::new(0),
             stays_out: AtomicBool::new(false),
+            needs_peers: AtomicBool::new(false),
+            leads: AtomicBool::new(false),
         }
     }
 }
@@ -92,8 +109,29 @@ impl StallMonitor {
         self.synced(began, Instant::now());
     }
 
-    /// Returns whether the log has not been written for a while.
-    pub fn is_log_idle(&self, now: Instant) -> bool {
+    /// Reports that a request or a transfer waits for another node, whose failure must then be noticed soon.
+    pub fn needs_peers(&self) {
+        // Most calls find the flag set. A write would move its cache line between the cores.
+        if !self.needs_peers.load(Ordering::Relaxed) {
+            self.needs_peers.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Reports whether the node leads any group.
+    pub fn set_leads(&self, leads: bool) {
+        self.leads.store(leads, Ordering::Relaxed);
+    }
+
+    /// Returns the activity since the last call. Only the failure detector calls this.
+    pub fn take_activity(&self, now: Instant) -> Activity {
+        Activity {
+            writes: !self.is_log_idle(now),
+            needs_peers: self.needs_peers.swap(false, Ordering::Relaxed),
+            leads: self.leads.load(Ordering::Relaxed),
+        }
+    }
+
+    fn is_log_idle(&self, now: Instant) -> bool {
         let synced_at = self.synced_at.load(Ordering::Relaxed);
         Duration::from_nanos(self.time(now).saturating_sub(synced_at)) > limits::LOG_IDLE_AFTER
     }

@@ -101,6 +101,9 @@ pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
 /// Size of etcd's configuration file. Beyond: the file is refused.
 pub const ETCD_FILE_BYTES_MAX: u64 = MIB;
 
+/// Growth of the version cache beyond its full size. It numbers its bytes with 32 bits. Beyond: the memory stays free.
+pub const VERSION_CACHE_GROWTH_BYTES_MAX: u64 = 2048 * MIB;
+
 // ---- backup -------------------------------------------------------------------------------------
 
 /// Smallest value that `backup.interval_ms` accepts.

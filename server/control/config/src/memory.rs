@@ -2,6 +2,8 @@
 //!
 //! Each has its full size from a limit of [`FULL_FROM_BYTES`] on, and a proportional part below that. Together they take
 //! about half of the limit. The rest is for connections, keyspaces, merges, the allocator, and one large answer.
+//!
+//! Two caches go on growing above that limit. They take memory only when the data fills them.
 
 mod machine;
 
@@ -9,7 +11,7 @@ pub(crate) use self::machine::Machine;
 use crate::{Config, limits};
 
 const MIB: u64 = 1024 * 1024;
-/// The smallest limit at which every budget has its full size. More memory serves a node best as the system's file cache.
+/// The smallest limit at which every budget has its full size.
 const FULL_FROM_BYTES: u64 = 2048 * MIB;
 
 /// The sizes of a node's caches and budgets, in bytes.
@@ -23,6 +25,10 @@ pub struct MemoryBudgets {
     pub version_cache: usize,
     /// The most recent entries of the log.
     pub log_cache: usize,
+    /// The entries that followers have received and not synced.
+    pub arriving_entries: usize,
+    /// What one connection from a peer may send before it is read. Like all costs of connections, it is no part of the sum.
+    pub peer_window: usize,
     /// The pending writes of one keyspace.
     pub pending_writes: usize,
     /// The bodies of large requests, from their arrival to their answer.
@@ -49,13 +55,17 @@ impl MemoryBudgets {
         };
         let request = request_bytes_max.saturating_add(limits::REQUEST_OVERHEAD_BYTES_MAX as usize);
         let requests = |count| request.saturating_mul(count);
+        let spare = limit.saturating_sub(FULL_FROM_BYTES);
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX / 2);
         Self {
             write_buffer: part(32)
                 .max(limits::TABLE_BYTES_MIN as usize)
                 .max(request_bytes_max.saturating_mul(2)),
-            read_cache: part(64).max(limits::CACHE_BYTES_MIN as usize),
-            version_cache: part(64),
+            read_cache: part(64).max(limits::CACHE_BYTES_MIN as usize) + size(spare / 4),
+            version_cache: part(64) + size(limits::VERSION_CACHE_GROWTH_BYTES_MAX.min(spare / 8)),
             log_cache: part(64),
+            arriving_entries: part(32),
+            peer_window: part(64),
             pending_writes: part(64).max(request),
             // A user gets half, and JSON is up to twice as large as its request.
             request_bodies: part(128).max(requests(4)),
@@ -69,12 +79,13 @@ impl MemoryBudgets {
     }
 
     /// Returns the name and the size of each budget, for operators.
-    pub fn named(&self) -> [(&'static str, usize); 12] {
+    pub fn named(&self) -> [(&'static str, usize); 13] {
         [
             ("write buffers", self.write_buffer.saturating_mul(2)),
             ("read cache", self.read_cache),
             ("version cache", self.version_cache),
             ("log cache", self.log_cache),
+            ("arriving entries", self.arriving_entries),
             ("pending writes of a keyspace", self.pending_writes),
             ("request bodies", self.request_bodies),
             ("forwarded requests", self.forwarded_requests),
@@ -158,6 +169,13 @@ mod tests {
             let all: usize = budgets.named().iter().map(|(_, bytes)| bytes).sum();
             assert!(all as u64 <= mib * MIB * 5 / 6, "{budgets:?}");
         }
+    }
+
+    #[test]
+    fn a_large_limit_goes_to_the_caches() {
+        let budgets = completed(1 << 20, Some(16 << 10)).memory();
+        let mib = [budgets.read_cache, budgets.version_cache].map(|bytes| bytes >> 20);
+        assert_eq!(mib, [3_648, 1_856]);
     }
 
     #[test]

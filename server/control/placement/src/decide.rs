@@ -78,6 +78,8 @@ pub(crate) enum Wait {
     Lags(NodeId, u64),
     PoorlyLinked(NodeId),
     GaveWay(NodeId),
+    /// The leader sends a copy to this node, which another leader would have to begin again.
+    Copy(NodeId),
     Steady {
         node: NodeId,
         since: Duration,
@@ -330,6 +332,10 @@ impl Subject<'_> {
         let to = self
             .successor(ready)
             .filter(|to| self.rank(*to) <= first_steadying)?;
+        if let Some(receiver) = self.observation.moving_copy() {
+            waits.push(Wait::Copy(receiver));
+            return None;
+        }
         if let Err(shortage) = guard_present(self.view.index, self.observation) {
             waits.push(Wait::Quorum(shortage));
             return None;
@@ -392,7 +398,9 @@ impl Subject<'_> {
     /// leader.
     pub(crate) fn less_loaded_peer(&self, leader: NodeId) -> Option<NodeId> {
         let index = self.view.index;
-        if index.cluster.all_vote(&self.observation.spec) {
+        if index.cluster.all_vote(&self.observation.spec)
+            || self.observation.moving_copy().is_some()
+        {
             return None;
         }
         let zone = index.node(leader)?.zone;

@@ -112,6 +112,12 @@ impl Observation {
         voters.filter(|node| self.leader.is_some() && self.lag_of(*node).is_none())
     }
 
+    /// Returns a node that receives a copy, and has space for it.
+    pub fn moving_copy(&self) -> Option<NodeId> {
+        let mut copies = self.copies.iter();
+        copies.find_map(|(node, copy)| (!copy.lacks_space).then_some(*node))
+    }
+
     /// Returns how many log entries a node is behind: 0 for the leader, `None` if the lag is unknown.
     pub fn lag_of(&self, node: NodeId) -> Option<u64> {
         if self.leader == Some(node) {

@@ -129,6 +129,15 @@ impl Cluster {
         matches!(health, Some(Health::Healthy | Health::Sick))
     }
 
+    /// Returns whether a node is up, or has been down only as long as a restart or a broken link takes.
+    pub fn was_up_lately(&self, node: NodeId) -> bool {
+        const SHORT_OUTAGE: Duration = Duration::from_secs(30);
+        self.nodes.get(&node).is_some_and(|node| match node.health {
+            Health::Healthy | Health::Sick => true,
+            Health::Down { since } => self.now < since + SHORT_OUTAGE,
+        })
+    }
+
     /// Returns whether a whole zone is down and may still return. Replacing replicas then would only load the other
     /// zones.
     fn waits_for_a_zone(&self) -> bool {

@@ -236,7 +236,12 @@ mod slow {
                 to: 1,
             };
             let mut peer = PeerClient::new(channel(&holder.peer_url()));
-            let fetch = |group_id| as_far.sign(FetchSnapshotRequest { group_id });
+            let fetch = |group_id| {
+                as_far.sign(FetchSnapshotRequest {
+                    group_id,
+                    ..Default::default()
+                })
+            };
             succeeds(peer.fetch_snapshot(fetch(2))).await;
             // The group may not run on node 1 yet.
             let fetch_orders = async || peer.fetch_snapshot(fetch(group_id)).await;

@@ -3,25 +3,19 @@
 //! Each group starts in its own task, so a waiting group delays no other. A group whose state is lost first fetches it
 //! from a peer.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use holdfast_consensus::{
     group::{Group, GroupLimits, Raising, Retention, WriteBudget, keep_log_within},
     raft::{
-        GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate,
-        SnapshotReceiver, Tuning, Voter,
+        EntryBudget, GroupId, NodeId, Parts, PeerTransport, RaftGroup, SnapshotRate, Tuning, Voter,
     },
 };
 use holdfast_host::Cause;
 use holdfast_keyspace::{Assignment, SYSTEM_GROUP};
-use holdfast_planted::planted;
 use holdfast_proto::{command::Settings, v1::Member};
 use holdfast_store::state::{Database, StateStore};
-use holdfast_wal::{GroupLog, Log};
+use holdfast_wal::Log;
 use tokio::{
     sync::Semaphore,
     task::{AbortHandle, JoinSet},
@@ -32,9 +26,6 @@ use super::{
     surroundings::Surroundings,
 };
 use crate::limits;
-
-/// Time between two rounds of asking peers for a state that was lost.
-const RESTORE_EVERY: Duration = Duration::from_millis(500);
 
 /// The opened log and database of a node, and the groups that it must run.
 pub(super) struct Opened {
@@ -67,6 +58,7 @@ impl Inner {
             log: log.clone(),
             database,
             snapshot_rate: Arc::new(SnapshotRate::new(snapshot_rate)),
+            entry_budget: EntryBudget::new(config.memory().arriving_entries),
             write_budget: WriteBudget::new(limits::WRITE_BUDGET_BYTES_MAX),
             starting: Semaphore::new(limits::GROUPS_STARTING_MAX),
             restoring: Semaphore::new(limits::GROUPS_RESTORING_MAX),
@@ -214,6 +206,7 @@ impl Inner {
             disk_space: self.disk_space.clone(),
             acked_states: self.context.data.acked().clone(),
             version_cache: self.version_cache.clone(),
+            entry_budget: surroundings.entry_budget.clone(),
             stall_monitor: self.stall_monitor.clone(),
         })
         .await?;
@@ -294,77 +287,6 @@ impl Inner {
             return Ok(());
         }
         Ok(group.raft().initialize(self.voters(voters)).await?)
-    }
-
-    /// Fetches a group's state from a peer if the local state is quarantined, or older than the start of the log. This
-    /// happens before the group votes. The log and its votes are kept. Returns early if the start is cancelled.
-    async fn restore(
-        &self,
-        group: GroupId,
-        store: &Arc<StateStore>,
-        log: &GroupLog,
-        surroundings: &Surroundings,
-        start: &Start,
-        until: Option<Instant>,
-    ) -> Result<(), RunError> {
-        // The new state must cover every entry that was applied to the quarantined state.
-        let differs = self.context.integrity.quarantined.contains(group);
-        let purged = log.state().purged.map(|pos| pos.index);
-        let Some(purged) = purged.max(differs.then(|| store.applied_index())) else {
-            return Ok(());
-        };
-        planted!(LogPurgedPastDurable => if store.applied_record().is_some() { return Ok(()) });
-        if !differs && store.applied_record().is_some() && store.applied_index() >= purged {
-            return Ok(());
-        }
-        if self.transport.peer_ids().is_empty() {
-            return Err(RunError::NothingToRestoreFrom { group, purged });
-        }
-        let mut receiver = SnapshotReceiver::default();
-        let why = if differs {
-            "is quarantined"
-        } else {
-            "is behind the log"
-        };
-        tracing::warn!(group, purged, "the state {why}; fetching it from a peer");
-        loop {
-            for peer in &self.transport.peer_ids() {
-                let sent = async {
-                    let permit = surroundings.restoring.acquire().await;
-                    let permit = permit.expect("the semaphore is never closed");
-                    (self.transport.fetch_snapshot(*peer, group).await, permit)
-                };
-                let (sent, _permit) = tokio::select! {
-                    biased;
-                    () = start.given_up() => return Ok(()),
-                    sent = sent => sent,
-                };
-                let restored = match sent {
-                    Ok(chunks) => {
-                        let (store, space) = (store.clone(), &self.disk_space);
-                        let restored =
-                            receiver.restore_state(store, chunks, purged, space, start.given_up());
-                        restored.await
-                    }
-                    Err(e) => {
-                        tracing::info!(group, peer, error = %e, "no snapshot from this peer yet");
-                        continue;
-                    }
-                };
-                match restored {
-                    Err(ReceiveError::GivenUp) => return Ok(()),
-                    Ok(index) => {
-                        tracing::info!(group, peer, index, "state restored from a peer");
-                        return Ok(());
-                    }
-                    Err(e) => tracing::warn!(group, peer, error = %e, "restoring the state failed"),
-                }
-            }
-            if until.is_some_and(|until| until <= Instant::now()) {
-                return Err(RunError::NotRestored { group, purged });
-            }
-            let _ = tokio::time::timeout(RESTORE_EVERY, start.given_up()).await;
-        }
     }
 
     /// Logs an error if the group stops unexpectedly. The node keeps serving its other groups.

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use holdfast_consensus::{group::WriteBudget, raft::SnapshotRate};
+use holdfast_consensus::{
+    group::WriteBudget,
+    raft::{EntryBudget, SnapshotRate},
+};
 use holdfast_store::state::Database;
 use holdfast_wal::Log;
 use tokio::sync::Semaphore;
@@ -12,6 +15,7 @@ pub(super) struct Surroundings {
     pub(super) log: Log,
     pub(super) database: Database,
     pub(super) snapshot_rate: Arc<SnapshotRate>,
+    pub(super) entry_budget: EntryBudget,
     pub(super) write_budget: Arc<WriteBudget>,
     /// Limits the groups that start concurrently, because a start uses CPU and disk.
     pub(super) starting: Semaphore,

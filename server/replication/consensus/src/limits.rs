@@ -102,6 +102,9 @@ pub const GC_DETACHMENTS_MIN: usize = 4096;
 
 // ---- version cache ------------------------------------------------------------------------------
 
+/// Largest filter of written keys, enough for about 50 million. Keys are spread over all its pages, so a larger one
+/// would take its whole size in a small store too. With more keys, more puts seek in the store.
+pub const WRITTEN_KEYS_FILTER_BYTES_MAX: usize = 64 * MIB as usize;
 /// Longest key in the version cache, in bytes. Each write of a longer key seeks in the store.
 pub const CACHED_KEY_BYTES_MAX: usize = KIB as usize;
 /// If at least this many keys of an entry are missing from the version cache, a thread reads them ahead. Fewer keys are
@@ -186,10 +189,13 @@ pub const SNAPSHOT_WINDOW_CHUNKS_MAX: usize = 8;
 pub const SNAPSHOT_STARTS_MAX: u32 = 10;
 /// Longest pause before a snapshot is offered again to a receiver that answers, but takes no chunk.
 pub const SNAPSHOT_REFUSED_PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The fewest bytes after which the receiver of a snapshot saves its position, for the case of a restart.
-pub const SNAPSHOT_SAVED_EVERY_BYTES_MIN: u64 = 16 * SNAPSHOT_CHUNK_BYTES;
-/// Between two saves, a snapshot grows by at least `1 / SNAPSHOT_SAVED_EVERY_FRACTION`. Each save ends a sorted run.
-pub const SNAPSHOT_SAVED_EVERY_FRACTION: u64 = 16;
+/// The fewest chunks after which the receiver of a snapshot saves its position, for the case of a restart.
+pub const SNAPSHOT_SAVED_EVERY_CHUNKS_MIN: u64 = 16;
+/// Between two saves, a snapshot grows by one or two parts in this number. Each save ends a sorted run.
+pub const SNAPSHOT_SAVED_EVERY_FRACTION: u64 = 32;
+/// How long a node that fetches a snapshot waits for its silent sender, while another peer answers. At the bound: it
+/// starts over with that peer.
+pub const SNAPSHOT_SENDER_MISSED_MAX: Duration = Duration::from_secs(3);
 /// First pause after a snapshot has filled the receiver's disk. It doubles with each further one.
 pub const SNAPSHOT_NO_SPACE_PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Longest such pause. After this time, a snapshot is also tried although its estimated size does not fit.

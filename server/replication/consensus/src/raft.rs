@@ -26,6 +26,7 @@ mod election;
 pub(crate) mod election_wire;
 mod entry_hold;
 mod follower_commit;
+mod inflow;
 mod install;
 mod lease_observer;
 mod log_store;
@@ -36,12 +37,14 @@ mod propose;
 mod purge;
 mod read_index;
 mod reconcile;
+mod replay;
 mod runtime;
 mod silent_followers;
 mod snapshot;
+mod snapshot_course;
+mod snapshot_fetch;
 mod snapshot_rate;
 mod snapshot_receiver;
-mod snapshot_room;
 mod snapshot_sender;
 mod snapshot_transfers;
 mod state_machine;
@@ -92,6 +95,7 @@ pub use self::{
     codec::DecodeError,
     committed::CommittedLog,
     config_change::MemberChange,
+    inflow::EntryBudget,
     messages::MessageError,
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
@@ -174,6 +178,8 @@ pub struct RaftGroup {
     /// Commands that wait to be batched into one log entry.
     sharing: Arc<propose::Sharing>,
     disk_space: Arc<DiskSpace>,
+    stall_monitor: Arc<StallMonitor>,
+    inflow: inflow::Inflow,
     /// Locked while a snapshot is received, so that only one arrives at a time.
     receiving: Arc<tokio::sync::Mutex<SnapshotReceiver>>,
     /// The rank of the only stream that may send a snapshot to this replica: its leader's term, and its number.
@@ -182,6 +188,7 @@ pub struct RaftGroup {
     snapshot_rate: Arc<SnapshotRate>,
     /// The snapshots that are being sent to followers.
     sending: Arc<snapshot_transfers::Sending>,
+    fetches: Arc<snapshot_fetch::Fetches>,
     synced: Arc<synced::Synced>,
     acked_states: Arc<AckedStates>,
     log: GroupLog,
@@ -201,7 +208,7 @@ crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, receiving,
         snapshot_stall_max, snapshot_rate, sending, synced, acked_states, timing, machine, log_left,
-        log, flushed, sync_timer, own_vote, snapshot_stream, entry_hold
+        log, flushed, sync_timer, own_vote, snapshot_stream, entry_hold, stall_monitor, inflow, fetches
     }
 }
 
@@ -225,6 +232,8 @@ pub struct Parts {
     pub acked_states: Arc<AckedStates>,
     /// The cache of the newest version of recently written keys. All groups of the node share it.
     pub version_cache: Arc<VersionCache>,
+    /// The memory for the entries that arrive from leaders. All groups of the node share it.
+    pub entry_budget: EntryBudget,
     /// The state machine reports its activity to this monitor, which detects stalls.
     pub stall_monitor: Arc<StallMonitor>,
 }
@@ -243,6 +252,7 @@ impl RaftGroup {
                 disk_space,
                 acked_states,
                 version_cache,
+                entry_budget,
                 stall_monitor,
             } = parts;
             let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
@@ -273,8 +283,8 @@ impl RaftGroup {
             };
             let config = Arc::new(config.validate().map_err(StartError::Config)?);
             reconcile::reconcile(&log, &store).await?;
-            let machine =
-                GroupStateMachine::open(group_id, store, version_cache)?.watched_by(stall_monitor);
+            let machine = GroupStateMachine::open(group_id, store, version_cache)?
+                .watched_by(stall_monitor.clone());
             #[cfg(feature = "planted-bugs")]
             let machine = crate::planted::state::opened(machine, &log, node_id);
             let timing = Arc::new(timing::Timing::new(tuning.clone()));
@@ -296,9 +306,12 @@ impl RaftGroup {
             let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
             let (shared, life, log_left) = (machine.shared(), machine.life(), log_store.left());
             let machine = machine.applying(log_store.clone());
-            let raft = Raft::new(node_id, config, network, log_store, machine)
-                .await
-                .map_err(|e| StartError::Raft(e.to_string()))?;
+            let raft = tokio::select! {
+                biased;
+                never = replay::log_progress(&log, &shared) => match never {},
+                raft = Raft::new(node_id, config, network, log_store, machine) => raft,
+            };
+            let raft = raft.map_err(|e| StartError::Raft(e.to_string()))?;
             election::follow_leadership(&raft, timing.clone(), publisher);
             workarounds::lead_if_alone(&raft)
                 .await
@@ -311,11 +324,14 @@ impl RaftGroup {
                 leadership,
                 sharing: Arc::default(),
                 disk_space,
+                stall_monitor,
+                inflow: inflow::Inflow::new(entry_budget),
                 receiving: Arc::default(),
                 snapshot_stream: watch::Sender::default(),
                 snapshot_stall_max: tuning.snapshot_stall_max,
                 snapshot_rate: tuning.snapshot_rate,
                 sending,
+                fetches: Arc::default(),
                 synced,
                 acked_states,
                 log,
@@ -343,6 +359,11 @@ impl RaftGroup {
     /// Returns the free disk space of this node and its peers.
     pub fn disk_space(&self) -> &DiskSpace {
         &self.disk_space
+    }
+
+    /// Returns the monitor from which the node's failure detector learns of stalls and of use.
+    pub(crate) fn stall_monitor(&self) -> &StallMonitor {
+        &self.stall_monitor
     }
 
     /// Subscribes to changes of the leader and the term.

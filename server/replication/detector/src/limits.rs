@@ -15,6 +15,12 @@ pub const BEAT_INTERVAL: Duration = Duration::from_millis(48);
 /// The same while this node writes nothing. Heartbeats are most of an idle node's cost. The timeout stays, so a failure is
 /// found as soon, and a shorter pause of a peer can cause an election that delays no write.
 pub const IDLE_BEAT_INTERVAL: Duration = Duration::from_millis(96);
+/// The same on a quiet link. The silence of an unused node that leads nothing is noticed this much later.
+pub const QUIET_BEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// A link is not quiet while its mean round trip exceeds its floor by an eighth and this much.
+pub const QUIET_ROUND_TRIP_EXCESS_MAX: Duration = Duration::from_millis(20);
+/// A node offers quiet links once it has been unused for this long.
+pub const QUIET_AFTER: Duration = Duration::from_secs(3);
 /// Longest round trip to a peer whose heartbeats this node joins with its own. Over a much longer one, two nodes would
 /// speed each other up.
 pub const IN_STEP_ROUND_TRIP_MAX: Duration = Duration::from_millis(5);

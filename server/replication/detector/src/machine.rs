@@ -14,16 +14,19 @@
 //! - This module uses no clock, no sockets and no randomness.
 //! - Only [`Machine::tick`] suspects or clears a peer.
 
+mod sending;
+
 use std::{
     collections::BTreeMap,
     mem,
     time::{Duration, Instant},
 };
 
-use holdfast_host::Part;
+use holdfast_host::{Activity, Part};
 
+use self::sending::beat;
 use super::{
-    message::{Kind, Message, SentSuspicion},
+    message::{Kind, Message, Pace, SentSuspicion},
     peer::{Arrival, Attempt, Connection, ConnectionId, Failure, Peer, Suspected, same_stall},
     report::Measured,
     rhythm::Rhythm,
@@ -76,6 +79,9 @@ pub(super) struct Machine {
     lateness: Lateness,
     stall: Option<(Part, Time)>,
     rhythm: Rhythm,
+    activity: Activity,
+    /// The last time at which something depended on frequent heartbeats.
+    used_at: Time,
     /// The time for which the next tick was requested.
     due: Time,
     /// Whether the thread woke late, so that unread messages may have waited for an unknown time.
@@ -104,6 +110,11 @@ impl Machine {
             lateness: Lateness::default(),
             stall: None,
             rhythm: Rhythm::new(now),
+            activity: Activity {
+                writes: true,
+                ..Activity::default()
+            },
+            used_at: now,
             due: now,
             is_late: false,
             woke_at: now,
@@ -234,11 +245,12 @@ impl Machine {
     // ---- time -------------------------------------------------------------------------------------
 
     /// Sets the pace of the heartbeats after the next one.
-    pub fn set_idle(&mut self, is_idle: bool) {
-        self.rhythm.interval = if is_idle {
-            limits::IDLE_BEAT_INTERVAL
-        } else {
+    pub fn set_activity(&mut self, activity: Activity) {
+        self.activity = activity;
+        self.rhythm.interval = if activity.writes {
             limits::BEAT_INTERVAL
+        } else {
+            limits::IDLE_BEAT_INTERVAL
         };
     }
 
@@ -257,6 +269,7 @@ impl Machine {
             if !accepts {
                 peer.excuse_incoming(now);
             }
+            peer.excuse_quiet(now);
             let timeout = peer.timeout(own_lateness);
             let before = peer.suspicion;
             if peer.judge(timeout, now) {
@@ -297,22 +310,6 @@ impl Machine {
         });
     }
 
-    /// Answers received heartbeats, and sends new ones when due. If a suspicion has `changed`, sends to all peers at
-    /// once.
-    fn send(&mut self, changed: bool, now: Time) {
-        let may_join = self.peers.values().any(Peer::is_near_and_awaits_answer);
-        let beats = self.rhythm.beats(may_join, now);
-        let message = self.message(Kind::Beat, now);
-        for peer in self.peers.values_mut() {
-            let owed = peer.connections().filter(|it| it.owes_answer || changed);
-            self.actions.extend(owed.map(|it| beat(it, &message)));
-            if beats && !changed {
-                self.actions
-                    .extend(peer.dialed().map(|it| beat(it, &message)));
-            }
-        }
-    }
-
     /// Marks this node as running without voting or serving. From then on, all its messages are goodbyes, so that peers
     /// that connect later also count it as gone.
     pub fn stays_out(&mut self, stays_out: bool, now: Time) {
@@ -339,6 +336,7 @@ impl Machine {
         let suspicions = self.peers.values().filter_map(|peer| peer.suspicion);
         Message {
             kind: if self.stays_out { Kind::Goodbye } else { kind },
+            pace: Pace::Full,
             boot: self.boot,
             sent_at: now,
             echo: None,
@@ -413,24 +411,10 @@ impl Machine {
                 alive_since: peer.alive_since().map(|at| at.on(start)),
                 connected_since: peer.outgoing.as_ref().map(|it| it.since.on(start)),
                 lacks_heartbeats: peer.calls.alive_since().is_some(),
+                is_quiet: peer.quiet.is_agreed,
             };
             (peer.id, measured)
         })
-    }
-}
-
-/// Returns the action that sends `message` with the echo of `connection`, and records it as sent.
-fn beat(connection: &mut Connection, message: &Message) -> Action {
-    let mut message = message.clone();
-    connection.owes_answer = false;
-    connection.sent_at = Some(message.sent_at);
-    if let Some((sent_at, came_at)) = connection.heard {
-        message.echo = Some(sent_at);
-        message.held = came_at.map(|came_at| message.sent_at.since(came_at));
-    }
-    Action::Send {
-        connection: connection.id,
-        message,
     }
 }
 

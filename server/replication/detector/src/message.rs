@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!   greeting   magic 8 │ cluster 8 │ from 8 │ to 8 │ boot 8 │ crc 4              once, by the dialer
-//!   message    kind 1 │ count 1 │ part 1 │ 0 │ stall ms 4 │ boot 8 │ sent at 8 │ echo 8 │ held 4 │ late 4
+//!   message    kind 1 │ count 1 │ part 1 │ pace 1 │ stall ms 4 │ boot 8 │ sent at 8 │ echo 8 │ held 4 │ late 4
 //!              │ count × (subject 8 │ boot 8 │ age ms 4 │ evidence 1 │ 0 0 0) │ crc 4
+//!   pulse      kind 1                                                            only on a quiet link
 //! ```
 //!
 //! All numbers are little-endian. Each checksum is the CRC32C of all bytes before it. Times are microseconds on the
@@ -28,6 +29,7 @@ pub(super) const LONGEST_MESSAGE_BYTES: usize =
 
 const BEAT: u8 = 1;
 const GOODBYE: u8 = 2;
+const PULSE: u8 = 3;
 
 /// The error for received bytes that are not a valid greeting or message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,12 +81,27 @@ impl Greeting {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Kind {
     /// A heartbeat: the sender is alive.
     Beat,
     /// The sender is stopping, or no longer votes or serves.
     Goodbye,
+    /// A sign of life that gets no answer. The other fields of the message are not sent.
+    #[default]
+    Pulse,
+}
+
+/// The heartbeats that a sender wants on its link with the receiver.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Frequent ones. An older version always says this.
+    #[default]
+    Full = 0,
+    /// Rare ones, if the receiver agrees.
+    Quiet = 1,
+    /// The same, and the sender adds frequent pulses, because it leads.
+    Pulsing = 2,
 }
 
 /// The sender's suspicion of another node, as sent in a heartbeat.
@@ -96,10 +113,11 @@ pub(super) struct SentSuspicion {
     pub age: Duration,
 }
 
-/// A heartbeat or a goodbye from one detector to another.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A heartbeat, a pulse or a goodbye from one detector to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Message {
     pub kind: Kind,
+    pub pace: Pace,
     /// The id of this start of the sender's process.
     pub boot: u64,
     /// The time of sending, on the sender's clock.
@@ -127,9 +145,10 @@ impl Message {
         let kind = match self.kind {
             Kind::Beat => BEAT,
             Kind::Goodbye => GOODBYE,
+            Kind::Pulse => return bytes.push(PULSE),
         };
         let count = u8::try_from(sent.len()).expect("the bound of suspicions is less than 256");
-        bytes.extend_from_slice(&[kind, count, part, 0]);
+        bytes.extend_from_slice(&[kind, count, part, self.pace as u8]);
         bytes.extend_from_slice(&millis(stalled).to_le_bytes());
         bytes.extend_from_slice(&self.boot.to_le_bytes());
         bytes.extend_from_slice(&(self.sent_at.as_micros() + 1).to_le_bytes());
@@ -154,6 +173,9 @@ impl Message {
 
     /// Decodes a message from the start of `bytes`, and returns it with its length. Returns `None` if it is incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Self, usize)>, Malformed> {
+        if bytes.first() == Some(&PULSE) {
+            return Ok(Some((Self::default(), 1)));
+        }
         let Some(header) = bytes.get(..HEADER_BYTES) else {
             return Ok(None);
         };
@@ -196,6 +218,11 @@ impl Message {
         });
         let message = Self {
             kind,
+            pace: match header[3] {
+                1 => Pace::Quiet,
+                2 => Pace::Pulsing,
+                _ => Pace::Full,
+            },
             boot: u64_at(header, 8),
             sent_at: time_at(header, 16).ok_or(Malformed("time"))?,
             echo: time_at(header, 24),
@@ -260,6 +287,7 @@ mod tests {
         };
         Message {
             kind: Kind::Beat,
+            pace: Pace::Pulsing,
             boot: u64::MAX,
             sent_at: Time::from_micros(5),
             echo: Some(Time::from_micros(0)),
@@ -285,6 +313,8 @@ mod tests {
         for cut in 0..length {
             assert_eq!(Message::decode(&bytes[..cut]), Ok(None), "{cut} bytes");
         }
+        let pulse = Message::default();
+        assert_eq!(Message::decode(&self::bytes(&pulse)), Ok(Some((pulse, 1))));
         let greeting = Greeting {
             cluster_id: 1,
             from: 2,

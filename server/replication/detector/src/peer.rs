@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use holdfast_host::Part;
 
-use self::calls::Calls;
 pub(super) use self::measuring::Arrival;
+use self::{calls::Calls, quiet::Quiet};
 use super::{
-    message::{Kind, Message, SentSuspicion},
+    message::{Kind, Message, Pace, SentSuspicion},
     suspicions::Evidence,
     time::Time,
     timeout::{RoundTrip, timeout},
@@ -29,6 +29,7 @@ use crate::{NodeId, limits};
 mod calls;
 mod dialing;
 mod measuring;
+mod quiet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ConnectionId(pub u64);
@@ -77,6 +78,7 @@ pub(super) struct Attempt {
 #[derive(Clone, Debug)]
 pub(super) struct Reported {
     sent_at: Time,
+    pace: Pace,
     lateness: Duration,
     pub stall: Option<(Part, Time)>,
     pub suspicions: Vec<Suspected>,
@@ -137,6 +139,7 @@ pub(super) struct Peer {
     /// The suspicion that the heartbeats alone would raise.
     pub by_heartbeats: Option<Suspected>,
     pub calls: Calls,
+    pub quiet: Quiet,
     /// The suspicion that this node publishes.
     pub suspicion: Option<Suspected>,
 
@@ -167,6 +170,7 @@ impl Peer {
             reported: None,
             by_heartbeats: None,
             calls: Calls::default(),
+            quiet: Quiet::default(),
             suspicion: None,
             outgoing: None,
             attempt: None,
@@ -214,9 +218,16 @@ impl Peer {
     ) -> Vec<ConnectionId> {
         let now = arrival.read_at;
         let is_incoming = self.incoming.iter().any(|incoming| incoming.id == id);
+        let boot = self.boot;
         let Some(connection) = self.connections().find(|connection| connection.id == id) else {
             return Vec::new();
         };
+        if message.kind == Kind::Pulse {
+            if connection.boot == boot {
+                self.pulsed(now);
+            }
+            return Vec::new();
+        }
         if *connection.boot.get_or_insert(message.boot) != message.boot {
             return vec![id];
         }
@@ -241,7 +252,10 @@ impl Peer {
         if self.boot == Some(message.boot) {
             match message.kind {
                 Kind::Goodbye => self.left = self.boot,
-                Kind::Beat => self.store_report(message, now),
+                Kind::Beat | Kind::Pulse => self.store_report(message, now),
+            }
+            if message.pace == Pace::Pulsing {
+                self.pulsed(now);
             }
         }
         obsolete
@@ -322,6 +336,7 @@ impl Peer {
         });
         self.reported = Some(Reported {
             sent_at: message.sent_at,
+            pace: message.pace,
             lateness: message.lateness,
             stall,
             suspicions,
@@ -347,9 +362,14 @@ impl Peer {
             self.restarts += 1;
             self.counts_from = self.counts_from.max(now);
         } else {
-            let counted = self.counts_from.max(self.proved_at.unwrap_or_default());
-            self.counts_from = (counted + delay).min(now);
+            self.counts_from = (self.silent_since() + delay).min(now);
         }
+    }
+
+    /// Returns the time from which the peer's silence counts.
+    fn silent_since(&self) -> Time {
+        let excused = self.counts_from.max(self.owed_nothing_until());
+        excused.max(self.proved_at.unwrap_or_default())
     }
 
     /// Restarts the silence timer of incoming connections, because this node currently cannot accept connections.
@@ -364,7 +384,8 @@ impl Peer {
 
     /// Returns the time at which the peer last proved to be alive.
     pub fn proved_at(&self) -> Option<Time> {
-        self.proved_at.max(self.calls.proved_at())
+        let by_heartbeats = self.proved_at.max(self.pulsed_until());
+        by_heartbeats.max(self.calls.proved_at())
     }
 
     /// Returns the time since which the peer has been continuously alive. `None` if it was never heard.
@@ -374,10 +395,10 @@ impl Peer {
 
     /// Returns the time at which the peer will be suspected if no further message arrives.
     pub fn silent_at(&self, timeout: Duration) -> Time {
-        let Some(proved_at) = self.proved_at else {
-            return self.counts_from + timeout;
-        };
-        let any = proved_at.max(self.counts_from) + timeout;
+        let any = self.silent_since() + timeout;
+        if self.proved_at.is_none() {
+            return any;
+        }
         let incoming = self
             .proved_incoming_at
             .max(self.counts_from)

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_host::Part;
+use holdfast_host::{Part, StallMonitor};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -37,6 +37,8 @@ pub(super) struct Measured {
     pub connected_since: Option<Instant>,
     /// Whether only the transport's calls show that the peer is alive.
     pub lacks_heartbeats: bool,
+    /// Whether both nodes are unused, and send few heartbeats.
+    pub is_quiet: bool,
 }
 
 impl Measured {
@@ -107,6 +109,7 @@ pub struct Reporter {
     pub(super) measured: Measurements,
     /// The boot and the time of each peer's latest calls, until the detector takes them.
     pub(super) calls: Arc<Mutex<BTreeMap<NodeId, (u64, Time)>>>,
+    pub(super) stall_monitor: Arc<StallMonitor>,
 }
 
 impl Reporter {
@@ -161,8 +164,15 @@ impl Reporter {
         known.collect()
     }
 
+    /// Returns whether this node and `peer` are both unused, and their link is sound.
+    pub fn is_quiet(&self, peer: NodeId) -> bool {
+        let measured = self.measured.lock();
+        measured.get(&peer).is_some_and(|it| it.is_quiet)
+    }
+
     /// Waits until this node suspects `node`.
     pub async fn suspected(&self, node: NodeId) {
+        self.stall_monitor.needs_peers();
         let suspects =
             |suspicions: &Arc<Suspicions>| suspicions.suspicion(suspicions.me(), node).is_some();
         if self.suspicions.clone().wait_for(suspects).await.is_err() {
@@ -223,6 +233,7 @@ mod tests {
             suspicions: watch::channel(Arc::new(suspicions)).1,
             measured: Arc::new(Mutex::new(BTreeMap::from([(2, measured)]))),
             calls: Arc::default(),
+            stall_monitor: Arc::default(),
         }
     }
 
@@ -239,6 +250,7 @@ mod tests {
             alive_since: Some(ago(30)),
             connected_since: Some(ago(30)),
             lacks_heartbeats: false,
+            is_quiet: false,
         }
     }
 

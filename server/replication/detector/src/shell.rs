@@ -160,6 +160,7 @@ impl Detector {
             suspicions,
             measured: Arc::new(Mutex::new(machine.measured(start).collect())),
             calls: Arc::default(),
+            stall_monitor: monitor.clone(),
         };
         let shell = Shell {
             watched,
@@ -288,7 +289,7 @@ impl Shell {
             self.machine.stays_out(self.stall_monitor.stays_out(), now);
             let stall = self.stall_monitor.worst(Instant::now());
             self.machine
-                .set_idle(self.stall_monitor.is_log_idle(Instant::now()));
+                .set_activity(self.stall_monitor.take_activity(Instant::now()));
             self.machine.tick(stall, now);
             self.perform(now);
             self.publish_suspicions();

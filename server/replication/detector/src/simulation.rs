@@ -7,23 +7,24 @@
 //! Links behave like TCP. Data on a connection arrives in order. A cut direction holds data back until it is healed.
 //! The kernel accepts connections for a stopped process, and refuses them for a dead one.
 
+mod views;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BinaryHeap},
     time::{Duration, Instant},
 };
 
-use holdfast_host::Part;
+use holdfast_host::{Activity, Part};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     machine::{Action, Machine},
     message::Message,
     peer::{ConnectionId, Failure},
-    suspicions::Suspicions,
     time::Time,
 };
-use crate::{NodeId, Voters};
+use crate::NodeId;
 
 /// An event that a simulated node passes to its state machine.
 #[derive(Clone, Debug)]
@@ -104,6 +105,8 @@ pub(super) struct World {
     pub proxied: bool,
     /// A log of the injected faults, which is printed when a test fails.
     pub log: Vec<String>,
+    /// The number of messages that the detectors have sent.
+    pub messages: u64,
     wires: BTreeMap<Wire, Ends>,
     next_wire: Wire,
     events: BinaryHeap<Reverse<(Time, u64)>>,
@@ -134,6 +137,7 @@ impl World {
             held: BTreeMap::new(),
             proxied: false,
             log: Vec::new(),
+            messages: 0,
             wires: BTreeMap::new(),
             next_wire: 0,
             events: BinaryHeap::new(),
@@ -213,6 +217,14 @@ impl World {
                 continue;
             }
             self.carry(id, wire, Carried::End);
+        }
+    }
+
+    /// Sets what a node is used for, until it restarts.
+    pub fn set_activity(&mut self, id: NodeId, activity: Activity) {
+        self.record(format!("{id} has {activity:?}"));
+        if let Some(machine) = &mut self.nodes.get_mut(&id).unwrap().machine {
+            machine.set_activity(activity);
         }
     }
 
@@ -412,6 +424,7 @@ impl World {
                 connection,
                 message,
             } => {
+                self.messages += 1;
                 let wire = node.by_id[&connection];
                 let ends = self.wires.get_mut(&wire).unwrap();
                 if ends.dialer == id && !std::mem::replace(&mut ends.greeted, true) {
@@ -455,45 +468,5 @@ impl World {
             }
         }
         self.now = until;
-    }
-
-    /// Returns the suspicions that a node knows, or `None` if it is dead.
-    pub fn suspicions(&self, id: NodeId) -> Option<Suspicions> {
-        let machine = self.nodes[&id].machine.as_ref()?;
-        Some(machine.suspicions(self.start))
-    }
-
-    /// Returns whether `observer` sees that a majority suspects `subject`.
-    pub fn suspects(&self, observer: NodeId, subject: NodeId) -> bool {
-        let suspicions = self.suspicions(observer);
-        suspicions.is_some_and(|suspicions| {
-            suspicions.is_suspected(subject, &Voters::new(self.nodes.keys().copied()))
-        })
-    }
-
-    /// Checks that no node is suspected, and that all nodes hear each other in their current boots.
-    pub fn is_calm(&self) -> Result<(), String> {
-        for node in self.nodes.values() {
-            let suspicions = self
-                .suspicions(node.id)
-                .ok_or(format!("{} is down", node.id))?;
-            for other in self.nodes.values() {
-                let boot = other.machine.as_ref().map(Machine::boot);
-                if suspicions.boot(other.id) != boot {
-                    return Err(format!("{} does not hear {}", node.id, other.id));
-                }
-                if let Some(subject) = self
-                    .ids()
-                    .into_iter()
-                    .find(|subject| suspicions.suspicion(other.id, *subject).is_some())
-                {
-                    return Err(format!(
-                        "{} sees that {} suspects {subject}",
-                        node.id, other.id
-                    ));
-                }
-            }
-        }
-        Ok(())
     }
 }

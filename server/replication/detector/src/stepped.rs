@@ -52,6 +52,7 @@ impl SteppedDetector {
             suspicions,
             measured: Arc::new(Mutex::new(machine.measured(start).collect())),
             calls: Arc::default(),
+            stall_monitor: stall_monitor.clone(),
         };
         Self {
             machine,
@@ -117,7 +118,7 @@ impl SteppedDetector {
         self.machine.calls_passed(self.reporter.take_calls());
         let stall = self.stall_monitor.worst(Instant::now());
         self.machine
-            .set_idle(self.stall_monitor.is_log_idle(Instant::now()));
+            .set_activity(self.stall_monitor.take_activity(Instant::now()));
         self.machine.tick(stall, self.now());
         let Reporter {
             start, measured, ..

@@ -3,9 +3,11 @@
 //! A failing test prints its seed. `DETECTOR_SEED=n cargo test -p holdfast-detector` runs only that seed, and
 //! `DETECTOR_SEEDS=n` runs `n` seeds.
 
+mod quiet_links;
+
 use std::time::Duration;
 
-use holdfast_host::Part;
+use holdfast_host::{Activity, Part};
 use rand::{RngExt, rngs::StdRng};
 
 use super::{
@@ -25,7 +27,7 @@ const RACK: Latency = Latency {
 };
 
 /// Creates a simulated cluster that has run for three seconds without faults.
-fn quiet(nodes: u64, latency: Latency) -> World {
+fn settled(nodes: u64, latency: Latency) -> World {
     let mut world = World::new(1, nodes, |_| latency);
     calm_after(&mut world, ms(3_000));
     world
@@ -65,7 +67,7 @@ fn evidence(world: &World, observer: NodeId, subject: NodeId) -> Option<Evidence
 
 #[test]
 fn a_process_that_is_killed_is_gone_within_some_round_trips() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.kill(1);
     let after = suspected_after(&mut world, &[2, 3], 1, ms(5));
     println!("killed: suspected by a majority after {after:?}");
@@ -76,7 +78,7 @@ fn a_process_that_is_killed_is_gone_within_some_round_trips() {
 #[test]
 fn a_process_that_is_stopped_is_silent_within_a_quarter_of_a_second() {
     for offset in 0..48 {
-        let mut world = quiet(3, RACK);
+        let mut world = settled(3, RACK);
         run(&mut world, ms(offset));
         world.delay(1, ms(60_000));
         let after = suspected_after(&mut world, &[2, 3], 1, ms(250));
@@ -89,10 +91,12 @@ fn a_process_that_is_stopped_is_silent_within_a_quarter_of_a_second() {
 fn idle_nodes_find_a_stopped_process_no_later() {
     let mut soonest = Duration::MAX;
     for offset in 0..96 {
-        let mut world = quiet(3, RACK);
-        for node in world.nodes.values_mut() {
-            node.machine.as_mut().unwrap().set_idle(true);
-        }
+        let mut world = settled(3, RACK);
+        let reads = Activity {
+            needs_peers: true,
+            ..Activity::default()
+        };
+        (1..=3).for_each(|node| world.set_activity(node, reads));
         calm_after(&mut world, ms(500 + offset));
         world.delay(1, ms(60_000));
         soonest = soonest.min(suspected_after(&mut world, &[2], 1, ms(205)));
@@ -102,7 +106,7 @@ fn idle_nodes_find_a_stopped_process_no_later() {
 
 #[test]
 fn a_resumed_process_suspects_no_peer_and_is_cleared_at_once() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.delay(1, ms(5_000));
     run(&mut world, ms(4_999));
     assert!(world.suspects(2, 1) && world.suspects(3, 1));
@@ -115,7 +119,7 @@ fn a_resumed_process_suspects_no_peer_and_is_cleared_at_once() {
 
 #[test]
 fn the_next_stop_is_noticed_as_soon_as_the_first() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     for _ in 0..10 {
         for id in 1..=3 {
             world.delay(id, ms(1_500));
@@ -128,7 +132,7 @@ fn the_next_stop_is_noticed_as_soon_as_the_first() {
 
 #[test]
 fn the_next_cut_is_noticed_in_time_though_the_last_one_held_messages_up() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     let set_cut = |world: &mut World, cut| {
         for other in [2, 3] {
             world.cut(1, other, cut);
@@ -146,7 +150,7 @@ fn the_next_cut_is_noticed_in_time_though_the_last_one_held_messages_up() {
 
 #[test]
 fn behind_a_proxy_that_accepts_for_it_a_dead_process_is_silent() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.proxied = true;
     world.kill(1);
     suspected_after(&mut world, &[2, 3], 1, ms(250));
@@ -159,7 +163,7 @@ fn behind_a_proxy_that_accepts_for_it_a_dead_process_is_silent() {
 
 #[test]
 fn a_one_way_cut_of_one_link_causes_no_majority_suspicion() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.cut(1, 2, true);
     world.run(world.now + ms(10_000), |world, id| {
         for subject in world.ids() {
@@ -176,7 +180,7 @@ fn a_one_way_cut_of_one_link_causes_no_majority_suspicion() {
 #[test]
 fn a_node_that_can_only_send_or_only_receive_is_suspected() {
     for deaf in [true, false] {
-        let mut world = quiet(3, RACK);
+        let mut world = settled(3, RACK);
         for other in [2, 3] {
             let (from, to) = if deaf { (other, 1) } else { (1, other) };
             world.cut(from, to, true);
@@ -189,7 +193,7 @@ fn a_node_that_can_only_send_or_only_receive_is_suspected() {
 #[test]
 fn a_restart_is_a_new_boot_and_clears_the_suspicion() {
     for away in [1, 10, 50, 400, 5_000] {
-        let mut world = quiet(3, RACK);
+        let mut world = settled(3, RACK);
         let before = world.suspicions(2).unwrap().boot(1);
         world.kill(1);
         run(&mut world, ms(away));
@@ -203,7 +207,7 @@ fn a_restart_is_a_new_boot_and_clears_the_suspicion() {
 
 #[test]
 fn a_restarted_node_suspects_a_peer_that_died_meanwhile() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.kill(1);
     world.kill(2);
     world.start(2);
@@ -216,7 +220,7 @@ fn late_messages_of_an_earlier_boot_are_ignored() {
         least: ms(20),
         jitter: ms(130),
     };
-    let mut world = quiet(3, slow);
+    let mut world = settled(3, slow);
     for _ in 0..20 {
         world.kill(1);
         world.start(1);
@@ -226,7 +230,7 @@ fn late_messages_of_an_earlier_boot_are_ignored() {
 
 #[test]
 fn a_goodbye_is_as_good_as_a_death() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     world.goodbye(1);
     suspected_after(&mut world, &[2, 3], 1, ms(3));
     assert_eq!(evidence(&world, 2, 1), Some(Evidence::Gone));
@@ -239,7 +243,7 @@ fn a_goodbye_is_as_good_as_a_death() {
 
 #[test]
 fn all_nodes_learn_of_a_stall_and_of_its_end() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     let stall = |world: &World, at: NodeId| world.suspicions(at).unwrap().stalled(1);
     world.nodes.get_mut(&1).unwrap().stall = Some((Part::LogSync, ms(100)));
     run(&mut world, ms(100));
@@ -259,7 +263,7 @@ fn all_nodes_learn_of_a_stall_and_of_its_end() {
 
 #[test]
 fn a_machine_with_too_much_to_do_learns_a_longer_timeout_and_still_finds_the_dead() {
-    let mut world = quiet(3, RACK);
+    let mut world = settled(3, RACK);
     let starve = |world: &mut World, time: u64, ids: &[NodeId]| {
         let until = world.now + ms(time);
         while world.now < until {
@@ -368,7 +372,8 @@ fn make_trouble(world: &mut World) {
     let ids = world.ids();
     let any = |world: &mut World| ids[world.rng.random_range(0..ids.len())];
     let node = any(world);
-    match world.rng.random_range(0..10) {
+    match world.rng.random_range(0..11) {
+        10 => quiet_links::change_use(world, node),
         0..=3 => {
             let longest = [30, 300, 900, 4_000][world.rng.random_range(0..4)];
             let by = world.rng.random_range(1..longest);
@@ -426,6 +431,9 @@ mod slow {
         each_seed(|seed| {
             let nodes = [3, 5][seed as usize % 2];
             let mut world = World::new(seed, nodes, any_latency);
+            if seed % 4 >= 2 {
+                quiet_links::leave_unused(&mut world);
+            }
             calm_after(&mut world, ms(4_000));
             let end = world.now + ms(12_000);
             while world.now < end {

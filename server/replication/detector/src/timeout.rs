@@ -83,6 +83,12 @@ impl RoundTrip {
         self.floor
     }
 
+    /// Returns whether the floor has caught up with the recent samples. Until then it needs many.
+    pub fn is_settled(&self) -> bool {
+        let mean = self.mean().unwrap_or_default();
+        mean <= self.floor + self.floor / 8 + limits::QUIET_ROUND_TRIP_EXCESS_MAX
+    }
+
     /// Returns the longest expected round trip. The value does not decrease without new samples.
     pub fn bound(&self) -> Duration {
         let (mean, deviation) = self.measured.unwrap_or_default();

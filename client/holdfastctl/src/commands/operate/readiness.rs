@@ -262,6 +262,9 @@ impl ClusterState {
             if !holds(keyspace, node) {
                 continue;
             }
+            if let Some(copy) = keyspace.copies.iter().find(|it| it.node_id == node) {
+                replicas.copies.insert(keyspace.name.clone(), *copy);
+            }
             match self.lag(keyspace, node) {
                 Some(0..=LAG_ENTRIES_MAX) => replicas.done += 1,
                 lag => drop(replicas.left.insert(keyspace.name.clone(), lag)),

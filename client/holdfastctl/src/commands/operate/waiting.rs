@@ -1,28 +1,23 @@
 //! Paces a polling loop, ends it at a deadline, and shows its progress on standard error.
-//!
-//! On a terminal, one line with a progress bar is redrawn. Otherwise a new line is printed for each change.
 
 use std::{
     collections::BTreeMap,
-    io::{self, IsTerminal, Write},
     time::{Duration, Instant},
 };
 
 use clap::Args;
+use holdfast_client::proto::v1::ReplicaCopy;
+pub use holdfast_units::whole_time;
 
 use crate::{
     args::duration,
-    exit::{Code, Failure, warn},
+    commands::progress_line::{ProgressLine, copy_progress, progress_of},
+    exit::{Code, Failure},
     output,
 };
 
 /// The minimum and maximum pause between two polls. The pause grows, because each poll makes a node query all others.
 const POLL_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
-/// The minimum time between two progress lines when the output is not a terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(1);
-/// An unchanged line is repeated after this time, to show that the command is alive.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
-const BAR_WIDTH: usize = 20;
 
 #[derive(Debug, Args)]
 pub struct WaitArgs {
@@ -61,6 +56,8 @@ pub struct Replicas {
     pub done: usize,
     /// The unfinished replicas by keyspace, each with its lag in log entries, if known.
     pub left: BTreeMap<String, Option<u64>>,
+    /// The copies that some of them receive.
+    pub copies: BTreeMap<String, ReplicaCopy>,
 }
 
 /// Estimates the percentage done and the remaining time from samples of the progress.
@@ -69,6 +66,8 @@ struct Meter {
     total: usize,
     /// The largest lag that was seen in each keyspace. A replica's progress is its current lag relative to this.
     peak_lags: BTreeMap<String, u64>,
+    /// The largest share of each keyspace that was seen to be done. After a copy, the lag counts from 0 again.
+    shares: BTreeMap<String, f64>,
     /// The time of the first sample, and the fraction that was done then.
     first: Option<(Instant, f64)>,
 }
@@ -83,32 +82,31 @@ impl Meter {
         let done = self.total - replicas.left.len();
         let mut copied = done as f64;
         for (keyspace, lag) in &replicas.left {
-            let Some(lag) = *lag else { continue };
-            let peak = self.peak_lags.entry(keyspace.clone()).or_default();
-            *peak = lag.max(*peak);
-            copied += (*peak - lag) as f64 / (*peak).max(1) as f64;
+            let share = self.shares.entry(keyspace.clone()).or_default();
+            if let Some(copy) = replicas.copies.get(keyspace) {
+                *share = progress_of(copy).fraction();
+            } else if let Some(lag) = *lag {
+                let peak = self.peak_lags.entry(keyspace.clone()).or_default();
+                *peak = lag.max(*peak);
+                *share = share.max((*peak - lag) as f64 / (*peak).max(1) as f64);
+            }
+            copied += *share;
         }
         // Stay below 100%, which would suggest that the wait is over.
         let fraction = (copied / self.total as f64).min(0.99);
         let (total, action, percent) = (self.total, replicas.action, fraction * 100.0);
         let mut text = format!("{percent:.0}%, {done} of {total} replicas {action}");
         let (begun, first) = *self.first.get_or_insert((now, fraction));
-        if fraction > first && done < total {
+        let copies = replicas.copies.iter();
+        if let Some((keyspace, copy)) = copies.max_by_key(|(_, copy)| copy.total_bytes) {
+            // Replicas differ in size, so the largest copy tells more than their number.
+            text += &format!(" ({keyspace}: {})", copy_progress(copy));
+        } else if fraction > first && done < total {
             let seconds = (now - begun).as_secs_f64() * (1.0 - fraction) / (fraction - first);
             let left = Duration::from_secs(seconds.ceil() as u64);
             text += &format!(", about {} left", whole_time(left));
         }
         Some((fraction, text))
-    }
-}
-
-/// Formats a duration in whole seconds, minutes or hours.
-pub fn whole_time(time: Duration) -> String {
-    let seconds = time.as_secs_f64().round() as u64;
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..10_800 => format!("{} min", (seconds + 30) / 60),
-        _ => format!("{} h", (seconds + 1_800) / 3_600),
     }
 }
 
@@ -119,9 +117,7 @@ pub struct Waiter {
     /// The exit code and the advice after a timeout.
     on_timeout: (Code, &'static str),
     meter: Meter,
-    /// The last progress line, and when it was shown.
-    shown: Option<(String, Instant)>,
-    is_terminal: bool,
+    line: ProgressLine,
 }
 
 impl Waiter {
@@ -134,9 +130,7 @@ impl Waiter {
             timeout,
             on_timeout: (Code::Unfinished, advice),
             meter: Meter::default(),
-            shown: None,
-            is_terminal: io::stderr().is_terminal()
-                && std::env::var_os("TERM").is_none_or(|term| term != "dumb"),
+            line: ProgressLine::default(),
         }
     }
 
@@ -161,39 +155,10 @@ impl Waiter {
             None => format!("{}: {reason}", self.title),
             Some((_, figures)) => format!("{}: {figures}; {reason}", self.title),
         };
-        self.show(text, reading.map(|(fraction, _)| fraction), now);
+        self.line.show(text, reading.map(|(fraction, _)| fraction));
         let pause = (waited / 20).clamp(POLL_INTERVAL[0], POLL_INTERVAL[1]);
         tokio::time::sleep(pause.min(self.timeout - waited)).await;
         Ok(())
-    }
-
-    fn show(&mut self, text: String, fraction: Option<f64>, now: Instant) {
-        if self.is_terminal {
-            let bar = fraction.map_or_else(String::new, |fraction| {
-                let full = "#".repeat((fraction * BAR_WIDTH as f64) as usize);
-                format!("[{full:-<BAR_WIDTH$}] ")
-            });
-            // The terminal must not wrap the line: a carriage return only reaches the start of the last row.
-            let _ = write!(io::stderr(), "\r\x1b[K\x1b[?7l{bar}{text}\x1b[?7h");
-        } else {
-            let is_due = self.shown.as_ref().is_none_or(|(last, at)| {
-                let age = now - *at;
-                age >= REPEAT_INTERVAL || (*last != text && age >= LINE_INTERVAL)
-            });
-            if !is_due {
-                return;
-            }
-            warn(&text);
-        }
-        self.shown = Some((text, now));
-    }
-}
-
-impl Drop for Waiter {
-    fn drop(&mut self) {
-        if self.is_terminal && self.shown.is_some() {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
     }
 }
 
@@ -207,8 +172,8 @@ mod tests {
         let mut read = |seconds, left: &[(&str, Option<u64>)]| {
             let replicas = Replicas {
                 action: "moved",
-                done: 0,
                 left: left.iter().map(|(k, lag)| (k.to_string(), *lag)).collect(),
+                ..Replicas::default()
             };
             let now = start + Duration::from_secs(seconds);
             meter.read(&replicas, now).map(|(_, text)| text)
@@ -227,5 +192,29 @@ mod tests {
             "99%, 2 of 2 replicas moved",
         ];
         assert_eq!(texts.map(Option::unwrap), expected);
+    }
+
+    #[test]
+    fn the_bar_follows_a_copy_and_does_not_fall_back_after_it() {
+        let copy = ReplicaCopy {
+            done_bytes: 3 << 30,
+            total_bytes: 4 << 30,
+            bytes_per_second: 16 << 20,
+            ..ReplicaCopy::default()
+        };
+        let mut replicas = Replicas {
+            left: [("a".to_owned(), None)].into(),
+            copies: [("a".to_owned(), copy)].into(),
+            ..Replicas::default()
+        };
+        let (mut meter, now) = (Meter::default(), Instant::now());
+        let (fraction, text) = meter.read(&replicas, now).unwrap();
+        assert!(
+            fraction == 0.75 && text.ends_with("about 64 s left)"),
+            "{text}"
+        );
+        replicas.copies.clear();
+        replicas.left.insert("a".to_owned(), Some(5_000));
+        assert_eq!(meter.read(&replicas, now).unwrap().0, 0.75);
     }
 }

@@ -11,7 +11,7 @@ use holdfast_restore::{
 use serde_json::{Value, json};
 
 use super::{
-    progress::Progress,
+    progress::Loading,
     remote::{self, Remote},
 };
 use crate::{
@@ -77,18 +77,19 @@ pub async fn apply(
             screen,
         );
     }
-    let mut progress = Progress::default();
+    let mut loading = None;
     let mut on_event = |event: Event<'_>| match event {
-        Event::Loading(step, keys) => progress.show(|| {
-            let (name, all) = (&step.saved.target, step.saved.contents.keys);
-            format!(
-                "restoring {name}: {keys} of {all} keys ({} %)",
-                100 * keys / all.max(1)
-            )
-        }),
-        Event::Restored { step, revision } => report.add(step, revision, screen),
+        Event::Loading(Step { saved, .. }, keys) => {
+            let loading = loading.get_or_insert_with(Loading::begin);
+            loading.show(&saved.target, keys, saved.contents.keys);
+        }
+        Event::Restored { step, revision } => {
+            loading = None;
+            report.add(step, revision, screen);
+        }
     };
     if let Err(failure) = operation.run(remote, &mut on_event).await {
+        drop(loading);
         warn(failure);
         return Err(interrupted(&operation));
     }

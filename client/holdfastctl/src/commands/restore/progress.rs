@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::exit;
+use crate::{commands::progress_line::ProgressLine, exit};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -27,6 +27,33 @@ impl Progress {
         if self.0.elapsed() >= INTERVAL {
             self.0 = Instant::now();
             exit::warn(line());
+        }
+    }
+}
+
+/// Shows a progress bar for the load of one keyspace.
+pub struct Loading {
+    began: Instant,
+    shown_at: Instant,
+    line: ProgressLine,
+}
+
+impl Loading {
+    pub fn begin() -> Self {
+        Self {
+            began: Instant::now(),
+            shown_at: Instant::now(),
+            line: ProgressLine::default(),
+        }
+    }
+
+    pub fn show(&mut self, keyspace: &str, keys: u64, all_keys: u64) {
+        if self.shown_at.elapsed() >= INTERVAL {
+            self.shown_at = Instant::now();
+            let progress = holdfast_units::Progress::after(self.began.elapsed(), keys, all_keys);
+            let figures = progress.describe(|count| format!("{count} keys"));
+            let text = format!("restoring {keyspace}: {figures}");
+            self.line.show(text, Some(progress.fraction()));
         }
     }
 }

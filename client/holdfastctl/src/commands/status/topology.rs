@@ -3,16 +3,14 @@
 //! The output stays short with many keyspaces. Keyspaces with the same risk share a line, which names only a few of
 //! them. `keyspace list` shows all.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use holdfast_client::proto::v1::{
-    NodeHealth, OverviewResponse, PlacedKeyspace, PlacedNode, ReplicaCopy,
-};
+use holdfast_client::proto::v1::{NodeHealth, OverviewResponse, PlacedKeyspace, PlacedNode};
 use serde_json::{Value, json};
 
 use super::{Row, strip};
 use crate::{
-    commands::{naming, operate::whole_time, peers},
+    commands::{naming, peers, progress_line::copy_progress},
     exit::Failure,
     output::{self, Screen, id},
 };
@@ -100,25 +98,6 @@ fn copy_rows(keyspaces: &[PlacedKeyspace]) -> Vec<[String; 2]> {
         copies.map(move |copy| [id(copy.node_id), words(copy)])
     });
     rows.collect()
-}
-
-fn copy_progress(copy: &ReplicaCopy) -> String {
-    let size = |bytes: u64| output::size(bytes.cast_signed());
-    let left = copy.total_bytes.saturating_sub(copy.done_bytes);
-    if copy.lacks_space {
-        return format!("waits for disk space for {} of data", size(left));
-    }
-    // Stay below 100%, because the sizes are estimates.
-    let percent = (100 * copy.done_bytes / copy.total_bytes.max(1)).min(99);
-    let share = format!("{percent}% of {}", size(copy.total_bytes));
-    let Some(seconds) = left.checked_div(copy.bytes_per_second) else {
-        return share;
-    };
-    let (rate, time) = (
-        size(copy.bytes_per_second),
-        whole_time(Duration::from_secs(seconds)),
-    );
-    format!("{share}, {rate}/s, about {time} left")
 }
 
 fn receives_copy(node: &PlacedNode, keyspace: &PlacedKeyspace) -> bool {

@@ -78,7 +78,7 @@ async fn a_peer_is_found_at_its_new_address() {
 async fn a_peer_is_found_although_another_server_has_its_old_address() {
     let old = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (transport, name_server) = with_name_server(old.local_addr().ok());
-    let stranger = peer_builder().add_routes(Default::default());
+    let stranger = peer_builder(4 << 20).add_routes(Default::default());
     tokio::spawn(stranger.serve_with_incoming(TcpIncoming::from(old)));
     transport.probe(TO).await.unwrap_err();
     assert!(transport.peer(TO).unwrap().route.is_open(Lane::Urgent));

@@ -9,7 +9,7 @@ use holdfast_proto::v1::{
 use super::{Membership, MembershipError};
 use crate::{
     limits,
-    placement::{is_placed, observe::NodeReports, system, votes},
+    placement::{is_placed, observe::NodeReports, reports::copy_to, system, votes},
 };
 use holdfast_keyspace::{
     ChangeError, SYSTEM_GROUP,
@@ -239,6 +239,7 @@ impl Overview {
             is_leader: seen.leader == Some(id),
             lag_entries: seen.lag_of(id),
             is_caught_up: self.is_caught_up(seen, id),
+            copy: copy_to(seen, id),
         });
         MemberStatus {
             member: Some(member.clone()),

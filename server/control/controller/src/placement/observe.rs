@@ -248,7 +248,10 @@ fn observation(
         };
         (it.node_id, progress)
     });
-    seen.copies = copies.filter(|(node, _)| runs.contains(node)).collect();
+    // A node that fetches a copy does not run the group yet.
+    seen.copies = copies
+        .filter(|(node, _)| cluster.was_up_lately(*node))
+        .collect();
     seen
 }
 

@@ -307,18 +307,23 @@ fn lost_nodes(
     Ok(lost)
 }
 
+/// Returns the progress of the copy that `node_id` receives.
+pub(crate) fn copy_to(seen: &Observation, node_id: u64) -> Option<v1::ReplicaCopy> {
+    seen.copies.get(&node_id).map(|it| v1::ReplicaCopy {
+        node_id,
+        done_bytes: it.done_bytes,
+        total_bytes: it.total_bytes,
+        bytes_per_second: it.bytes_per_second,
+        lacks_space: it.lacks_space,
+    })
+}
+
 fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> PlacedKeyspace {
     let lags = seen.lag.iter().map(|(node_id, entries)| ReplicaLag {
         node_id: *node_id,
         entries: *entries,
     });
-    let copies = seen.copies.iter().map(|(node_id, it)| v1::ReplicaCopy {
-        node_id: *node_id,
-        done_bytes: it.done_bytes,
-        total_bytes: it.total_bytes,
-        bytes_per_second: it.bytes_per_second,
-        lacks_space: it.lacks_space,
-    });
+    let copies = seen.copies.keys().filter_map(|node| copy_to(seen, *node));
     let learners = seen.learners.iter();
     let learners = learners.filter(|node| !keyspace.readers.contains(node));
     PlacedKeyspace {

@@ -123,6 +123,7 @@ impl Subject<'_> {
                 self.place(*node),
                 Weakness::GaveWay
             ),
+            Wait::Copy(node) => format!("the end of the copy to {}", self.place(*node)),
             Wait::Steady {
                 node,
                 since,

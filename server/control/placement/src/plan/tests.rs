@@ -52,6 +52,18 @@ fn a_home_that_lags_gets_no_leadership_until_ten_seconds_after_it_has_caught_up(
 }
 
 #[test]
+fn the_leader_stays_while_it_sends_a_copy() {
+    let mut world = three();
+    world.run(secs(30));
+    world.seen(7).leader = Some(2);
+    world.seen(7).copies.insert(3, Default::default());
+    assert_eq!(world.run(secs(60)), none());
+    world.seen(7).copies.clear();
+    let taken = world.run(secs(30));
+    assert_eq!(taken, ["90 s: 7: transfer leadership from 2 to 1"]);
+}
+
+#[test]
 fn a_home_with_a_broken_link_gets_no_leadership_until_ten_seconds_after_its_repair() {
     let mut world = three();
     world.run(secs(30));

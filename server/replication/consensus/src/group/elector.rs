@@ -85,6 +85,9 @@ impl Elector {
         } else if state != before {
             tracing::debug!(group, before, state, "leadership state changed");
         }
+        if !facts.work.waiting.is_empty() {
+            self.raft.stall_monitor().needs_peers();
+        }
         self.raft.set_pace(facts.view.pace);
         self.raft.set_silent(facts.surroundings.is_silent);
         let (term, until) = (facts.raft.ballot.term, machine.holds_entries_until(&facts));

@@ -203,6 +203,10 @@ impl Failover {
     fn check(self: &Arc<Self>, tick: &Event<'_>) -> Instant {
         let (now, groups) = (Instant::now(), self.running_groups());
         self.share_conditions(&groups);
+        if let Some(any) = groups.first() {
+            let leads = |group: &Arc<Group>| group.leadership().borrow().leader == Some(self.me);
+            any.raft.stall_monitor().set_leads(groups.iter().any(leads));
+        }
         let count_degraded = || groups.iter().filter(|group| group.is_degraded()).count();
         let degraded_before = count_degraded();
 

@@ -118,6 +118,7 @@ impl Group {
         takes_long: bool,
         deadline: Instant,
     ) -> Result<Proposed, GroupError> {
+        self.raft.stall_monitor().needs_peers();
         let mut wait = self.raft.shared().awaited.wait();
         if takes_long {
             wait.ticket.number |= TAKES_LONG_ANSWER;

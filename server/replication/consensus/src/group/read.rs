@@ -211,6 +211,7 @@ impl Group {
         if let Some(why) = self.leadership().borrow().stopped.clone() {
             return Err(GroupError::Stopped(why));
         }
+        self.raft.stall_monitor().needs_peers();
         let done = match tokio::time::timeout(left(deadline), self.read_batcher.join()).await {
             Ok(Ok(done)) => done,
             Ok(Err(JoinError::Full)) => Err(GroupError::Overloaded),

@@ -140,6 +140,11 @@ pub(super) async fn open(
     sending: Arc<Sending>,
     requests: BoxStream<peer::AppendRequest>,
 ) -> Result<Answers, TransportError> {
+    // The peer would refuse each attempt, but only after it had taken the link from the snapshot.
+    if sending.is_fetched_by(silences.to) {
+        let (to, why) = (silences.to, "it fetches a snapshot".to_owned());
+        return Err(TransportError::Refused { to, why });
+    }
     let flow = Arc::new(Flow {
         requests: Mutex::new(Some(requests)),
         sending,

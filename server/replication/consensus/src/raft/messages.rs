@@ -1,6 +1,6 @@
 //! Passes the messages of peers to openraft.
 
-use std::io;
+use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
 use holdfast_planted::planted;
@@ -10,7 +10,9 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::{
     RaftGroup,
     codec::{self, DecodeError},
-    election_wire, entry_hold, snapshot, workarounds,
+    election_wire, entry_hold,
+    inflow::Charges,
+    workarounds,
 };
 
 /// Why a message of a peer was not answered.
@@ -35,7 +37,7 @@ fn log_end_of_candidate(request: &peer::VoteRequest) -> Option<peer::LogId> {
 impl RaftGroup {
     /// Fails if the group has stopped. Peers keep sending dozens of messages per second, and openraft would log an
     /// error for each, possibly on a disk that is already full.
-    fn check_running(&self) -> Result<(), MessageError> {
+    pub(super) fn check_running(&self) -> Result<(), MessageError> {
         self.stopped()
             .map_or(Ok(()), |why| Err(MessageError::Stopped(why)))
     }
@@ -86,11 +88,14 @@ impl RaftGroup {
         let is_running = running.is_ok();
         // An undecodable request ends the stream, because later requests would leave a gap.
         let (timing, holds) = (self.timing.clone(), self.entry_hold.subscribe());
+        let charges = Arc::new(Charges::new(self.inflow.clone(), self.raft.clone()));
+        let of_answers = charges.clone();
         let requests = requests
             .then(move |request| {
                 timing.heard(request.vote.as_ref());
-                let holds = holds.clone();
+                let (holds, charges) = (holds.clone(), charges.clone());
                 async move {
+                    charges.admit(&request).await;
                     entry_hold::until_released(holds, &request).await;
                     codec::append_from_wire(request)
                 }
@@ -105,6 +110,7 @@ impl RaftGroup {
         let disk_space = self.disk_space.clone();
         let mut log_for_first_answer = Some((self.log.clone(), self.flushed.clone()));
         let answers = self.raft.stream_append(requests).map(move |answer| {
+            of_answers.answered();
             let result = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
             let mut answer = codec::append_result_to_wire(&result, disk_space.is_short());
             if let Some((log, flushed)) = log_for_first_answer.take() {
@@ -129,39 +135,6 @@ impl RaftGroup {
             &answer,
             self.disk_space.is_short(),
         ))
-    }
-
-    /// Streams a snapshot of the current state to a peer that asked for it: first the header, then the chunks.
-    pub async fn stream_snapshot(
-        &self,
-    ) -> Result<impl Stream<Item = io::Result<peer::SnapshotChunk>> + Send + 'static, MessageError>
-    {
-        self.check_running()?;
-        let taken = self.raft.with_state_machine(|machine| {
-            let taken = machine.live_snapshot();
-            Box::pin(async move { taken })
-        });
-        let stopped = |why: &dyn std::fmt::Display| MessageError::Stopped(why.to_string());
-        let live = taken
-            .await
-            .map_err(|e| stopped(&e))?
-            .map_err(|e| stopped(&e))?;
-        let header = peer::SnapshotHeader {
-            group_id: self.id,
-            applied_record: live.applied_record().clone(),
-            snapshot_id: snapshot::new_id(self.id),
-            ..Default::default()
-        };
-        let first = peer::SnapshotChunk {
-            header: Some(header),
-            ..Default::default()
-        };
-        let chunks = tokio_stream::wrappers::ReceiverStream::new(snapshot::read_chunks(
-            live.into(),
-            snapshot::Position::default(),
-            self.snapshot_rate.clone(),
-        ));
-        Ok(futures_util::stream::once(std::future::ready(Ok(first))).chain(chunks))
     }
 
     /// Handles a leadership transfer (Raft's TimeoutNow). Returns the reason if this node refuses it.

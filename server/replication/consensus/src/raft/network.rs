@@ -40,7 +40,7 @@ use super::{
     snapshot::SnapshotData,
     snapshot_rate::SnapshotRate,
     snapshot_sender,
-    snapshot_transfers::Sending,
+    snapshot_transfers::{BegunBy, Sending},
     timing::Timing,
     transport::{BoxFuture, PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
@@ -155,8 +155,6 @@ impl NetworkFactory {
             silences: Silences::new(self.group_id, target, self.append_silence_max),
             lost_guess: Arc::default(),
             pace: snapshot_sender::Pace {
-                pause: self.backoff.0,
-                pause_max: self.backoff.1,
                 stall_max: self.snapshot_stall_max,
                 rate: self.snapshot_rate.clone(),
             },
@@ -392,7 +390,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let tracker = self.observer.sending.begin(self.target, index);
+        let tracker = self
+            .observer
+            .sending
+            .begin(self.target, BegunBy::Leader, index);
         let send = snapshot_sender::send(
             self.transport.as_ref(),
             self.group_id,

@@ -5,7 +5,7 @@ use std::time::Instant;
 use holdfast_planted::planted;
 use openraft::metrics::WaitError;
 
-use super::{RaftGroup, snapshot_transfers::Need};
+use super::{RaftGroup, snapshot_course::Need};
 use crate::limits;
 
 /// Why the log was not purged.
@@ -23,11 +23,6 @@ fn stopped(why: impl ToString) -> PurgeError {
     PurgeError::Stopped(why.to_string())
 }
 
-/// Returns whether a log that is far too long should still keep these entries for `need`.
-fn is_cheaper_than_another_snapshot(need: Need, entries: u64, bytes: u64) -> bool {
-    bytes <= need.snapshot_bytes && entries <= limits::LOG_AFTER_SNAPSHOT_ENTRIES_MAX
-}
-
 impl RaftGroup {
     /// Returns the lowest index after which the log must keep its entries, because a follower needs them after its
     /// snapshot. A log that `is_far_too_long` keeps them only while they are smaller than the snapshot, and fit.
@@ -41,7 +36,7 @@ impl RaftGroup {
         let is_affordable = |need: &Need| {
             let bytes = self.log.bytes_of(need.after + 1..last + 1);
             has_space
-                && is_cheaper_than_another_snapshot(*need, last.saturating_sub(need.after), bytes)
+                && need.is_cheaper_than_another_snapshot(last.saturating_sub(need.after), bytes)
         };
         let needs = self.sending.needs(&status.matched, last, Instant::now());
         let kept = needs

@@ -243,6 +243,7 @@ pub(crate) async fn start(
         disk_space: Arc::new(DiskSpace::new(0)),
         acked_states: Arc::default(),
         version_cache: Arc::default(),
+        entry_budget: super::EntryBudget::new(8 << 20),
         stall_monitor: Arc::default(),
     });
     started.await.unwrap()

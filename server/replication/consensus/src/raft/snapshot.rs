@@ -10,22 +10,28 @@
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `snapshot_sender.rs` | Sends the chunks, and goes on after an interruption |
-//! | `snapshot_transfers.rs` | Keeps the log that the receivers need afterwards, and knows their progress |
+//! | `snapshot_course.rs` | Makes the decisions of both ends |
+//! | `snapshot_sender.rs` | Sends the chunks of a leader, and goes on after an interruption |
+//! | `snapshot_fetch.rs` | Sends them to a node that asks, because it has lost its state |
+//! | `snapshot_transfers.rs` | Knows the running transfers of a group |
 //! | `snapshot_receiver.rs` | Stores the chunks |
-//! | `snapshot_room.rs` | Decides whether the receiver's disk can take them |
 
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{Arc, mpsc},
+    thread::{self, JoinHandle},
+};
 
 use bytes::Bytes;
+use futures_util::stream;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{peer, snapshot as wire};
 use holdfast_store::state::{Replacement, Staged, StateStore, View};
 use prost::Message;
-use tokio::sync::mpsc;
 
-use super::{snapshot_rate::SnapshotRate, state_machine::Pin, type_config::GroupId};
-use crate::limits;
+use super::{
+    snapshot_rate::SnapshotRate, state_machine::Pin, transport::BoxStream, type_config::GroupId,
+};
 
 /// A key above those of all records.
 const END_OF_RECORDS: &[u8] = &[u8::MAX];
@@ -134,40 +140,87 @@ pub(super) struct Position {
     pub(super) last_key: Bytes,
 }
 
-/// Reads a snapshot into checksummed chunks, on a blocking thread and within the rate limit.
+/// The chunks of a snapshot, in their order.
+pub(super) type Chunks = BoxStream<io::Result<peer::SnapshotChunk>>;
+
+/// Reads a snapshot into checksummed chunks, within the rate limit.
 pub(super) fn read_chunks(
     live: Arc<LiveSnapshot>,
     from: Position,
     rate: Arc<SnapshotRate>,
-) -> mpsc::Receiver<io::Result<peer::SnapshotChunk>> {
-    let (tx, rx) = mpsc::channel(2);
-    holdfast_host::task::spawn_blocking(move || {
-        let read = || {
-            let mut writer = ChunkWriter {
-                tx: &tx,
-                live: &live,
-                rate: &rate,
-                seq: from.seq,
-                chunk: wire::Chunk::default(),
-                bytes: 0,
-                total_bytes: live.total_bytes()?,
-                done_bytes: None,
+) -> io::Result<Chunks> {
+    let reader = Reader::start(live, from, rate.chunk_bytes)?;
+    let next = async |(reader, rate): (Reader, Arc<SnapshotRate>)| {
+        let read = holdfast_host::task::spawn_blocking(move || Some((reader.next()?, reader)));
+        let (chunk, reader) = read.await.ok()??;
+        rate.wait_for(chunk.as_ref().map_or(0, |it| it.data.len()))
+            .await;
+        Some((chunk, (reader, rate)))
+    };
+    Ok(Box::pin(stream::unfold((reader, rate), next)))
+}
+
+/// A scan that gives one chunk at a time. A scan cannot move between threads, and a new one would read all versions of
+/// its first key again. So it has a thread, which runs only while a caller waits for it.
+struct Reader {
+    /// `None` only during the drop.
+    thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+    chunks: mpsc::Receiver<io::Result<peer::SnapshotChunk>>,
+}
+
+impl Reader {
+    fn start(live: Arc<LiveSnapshot>, from: Position, chunk_bytes: usize) -> io::Result<Self> {
+        let ((order, orders), (tx, chunks)) = (mpsc::channel(), mpsc::channel());
+        let work = move || {
+            let read = || {
+                orders.recv().map_err(io::Error::other)?;
+                let mut writer = ChunkWriter {
+                    tx: &tx,
+                    orders: &orders,
+                    live: &live,
+                    chunk_bytes,
+                    seq: from.seq,
+                    chunk: wire::Chunk::default(),
+                    bytes: 0,
+                    total_bytes: live.total_bytes()?,
+                    done_bytes: None,
+                };
+                live.for_each_record(&from.last_key, |key, value| writer.push(key, value))?;
+                writer.send(true)
             };
-            live.for_each_record(&from.last_key, |key, value| writer.push(key, value))?;
-            writer.send(true)
+            if let Err(e) = read() {
+                // The send fails harmlessly if the transfer was abandoned.
+                let _ = tx.send(Err(e));
+            }
         };
-        if let Err(e) = read() {
-            // The send fails harmlessly if the transfer was abandoned.
-            let _ = tx.blocking_send(Err(e));
+        let thread = thread::Builder::new().name("snapshot-reader".into());
+        let thread = Some((order, thread.spawn(work)?));
+        Ok(Self { thread, chunks })
+    }
+
+    /// Returns the next chunk. Blocks on the disk.
+    fn next(&self) -> Option<io::Result<peer::SnapshotChunk>> {
+        self.thread.as_ref()?.0.send(()).ok()?;
+        self.chunks.recv().ok()
+    }
+}
+
+impl Drop for Reader {
+    /// Waits for the idle thread to end, so that the snapshot's pin is released in a fixed order of events.
+    fn drop(&mut self) {
+        if let Some((orders, thread)) = self.thread.take() {
+            drop(orders);
+            // A panic has been reported already, and has ended the chunks early.
+            let _ = thread.join();
         }
-    });
-    rx
+    }
 }
 
 struct ChunkWriter<'a> {
     tx: &'a mpsc::Sender<io::Result<peer::SnapshotChunk>>,
+    orders: &'a mpsc::Receiver<()>,
     live: &'a LiveSnapshot,
-    rate: &'a SnapshotRate,
+    chunk_bytes: usize,
     seq: u64,
     chunk: wire::Chunk,
     bytes: usize,
@@ -180,7 +233,7 @@ impl ChunkWriter<'_> {
     fn push(&mut self, key: Bytes, value: Bytes) -> io::Result<()> {
         self.bytes += key.len() + value.len();
         self.chunk.records.push(wire::Record { key, value });
-        if self.bytes >= limits::SNAPSHOT_CHUNK_BYTES as usize {
+        if self.bytes >= self.chunk_bytes {
             self.send(false)?;
         }
         Ok(())
@@ -191,7 +244,7 @@ impl ChunkWriter<'_> {
         let is_due = self.done_bytes.is_none() || self.seq.is_multiple_of(CHUNKS_PER_ESTIMATE);
         if let Some(first) = self.chunk.records.first().filter(|_| is_due) {
             let stored = self.live.bytes_before(&first.key)?;
-            self.done_bytes = stored.or(Some(self.seq * limits::SNAPSHOT_CHUNK_BYTES));
+            self.done_bytes = stored.or(Some(self.seq * self.chunk_bytes as u64));
         }
         Ok(self.done_bytes.unwrap_or(0).min(self.total_bytes))
     }
@@ -200,7 +253,6 @@ impl ChunkWriter<'_> {
         let done_bytes = self.estimate_done_bytes()?;
         let data = Bytes::from(std::mem::take(&mut self.chunk).encode_to_vec());
         self.bytes = 0;
-        self.rate.wait_for(data.len());
         let chunk = peer::SnapshotChunk {
             header: None,
             seq: self.seq,
@@ -212,9 +264,10 @@ impl ChunkWriter<'_> {
             done_bytes,
         };
         self.seq += 1;
-        self.tx
-            .blocking_send(Ok(chunk))
-            .map_err(|_| io::Error::other("the transfer was abandoned"))
+        if self.tx.send(Ok(chunk)).is_err() || self.orders.recv().is_err() {
+            return Err(io::Error::other("the transfer was abandoned"));
+        }
+        Ok(())
     }
 }
 

@@ -3,25 +3,24 @@
 //! What has arrived outlasts a broken stream, and most of it outlasts a restart. The sender opens another stream for the
 //! same snapshot, and learns where to go on. The last chunk is acknowledged when the snapshot is installed.
 
+mod partial;
+
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use holdfast_host::disk_space::DiskSpace;
-use holdfast_mvcc::Write;
-use holdfast_planted::planted;
-use holdfast_proto::{peer, snapshot as wire};
-use holdfast_store::state::{Intake, Staged, StateError, StateStore};
-use prost::Message;
+use holdfast_proto::peer;
+use holdfast_store::state::{Staged, StateError, StateStore};
 use tokio::sync::mpsc;
 
+use self::partial::{Partial, Stored};
 use super::{
     RaftGroup,
     codec::{DecodeError, vote_from_wire, vote_to_wire},
-    snapshot_room::Room,
+    snapshot_course::{self as course, Arrival, Verdict},
     state_machine::decode_applied,
     transport::BoxStream,
 };
@@ -80,99 +79,12 @@ pub enum ReceiveError {
 /// What a replica remembers from one stream of a snapshot to the next.
 #[derive(Default)]
 pub struct Receiver {
-    room: Room,
+    course: course::Receiver,
     partial: Option<Partial>,
     /// The end of the log when the last stream began.
     log_end: u64,
     /// The id of the snapshot that was installed last, and the final acknowledgement for its sender.
     installed: Option<(String, peer::SnapshotAck)>,
-}
-
-/// The part of a snapshot that has arrived.
-struct Partial {
-    id: String,
-    /// `None` before the first chunk.
-    intake: Option<Intake>,
-    next_seq: u64,
-    bytes: u64,
-    unsaved_bytes: u64,
-}
-
-/// The result of storing a chunk.
-enum Stored {
-    Part(Partial),
-    Whole(Staged),
-}
-
-impl Partial {
-    /// Returns what the store has of the snapshot `id` from before a restart, which is mostly nothing. Blocks on I/O.
-    fn open(store: &StateStore, id: String) -> Result<Self, StateError> {
-        let decode = |note: &Bytes| {
-            let mut note = note.clone();
-            let position = (note.try_get_u64().ok()?, note.try_get_u64().ok()?);
-            (note == id.as_bytes()).then_some(position)
-        };
-        let resumed = store.resume_intake(|note| decode(note).is_some())?;
-        let (intake, note) = resumed.unzip();
-        let (next_seq, bytes) = note.as_ref().and_then(decode).unwrap_or_default();
-        Ok(Self {
-            id,
-            intake,
-            next_seq,
-            bytes,
-            unsaved_bytes: 0,
-        })
-    }
-
-    /// Returns the note from which [`Self::open`] learns the position.
-    fn note(&self) -> Bytes {
-        let mut note = BytesMut::new();
-        note.put_u64(self.next_seq);
-        note.put_u64(self.bytes);
-        note.put_slice(self.id.as_bytes());
-        note.freeze()
-    }
-
-    /// Writes the next chunk to the store. Blocks on I/O.
-    fn store(
-        mut self,
-        store: &StateStore,
-        chunk: peer::SnapshotChunk,
-        applied_record: Bytes,
-    ) -> Result<Stored, ReceiveError> {
-        let bytes = chunk.data.len() as u64;
-        let decoded = wire::Chunk::decode(chunk.data);
-        let records = decoded
-            .map_err(|e| DecodeError::new("snapshot chunk", e))?
-            .records;
-        let writes = records.into_iter().map(|record| Write {
-            key: record.key,
-            value: Some(record.value),
-        });
-        let is_lost = || {
-            planted!(VoterBeforeCaughtUp => return store.applied_record().is_none());
-            false
-        };
-        let intake = self.intake.take();
-        let mut intake = intake.map_or_else(|| store.begin_intake(), Ok)?;
-        if !is_lost() {
-            intake.write(writes.collect())?;
-        }
-        if chunk.last {
-            let index = index_of(&applied_record)?;
-            return Ok(Stored::Whole(intake.finish(index, applied_record)?));
-        }
-        self.next_seq += 1;
-        self.bytes += bytes;
-        self.unsaved_bytes += bytes;
-        let share = self.bytes / limits::SNAPSHOT_SAVED_EVERY_FRACTION;
-        if self.unsaved_bytes >= share.max(limits::SNAPSHOT_SAVED_EVERY_BYTES_MIN) {
-            intake.save(self.note())?;
-            self.unsaved_bytes = 0;
-        }
-        self.intake = Some(intake);
-        Ok(Stored::Part(self))
-    }
 }
 
 /// One stream of a snapshot.
@@ -210,31 +122,40 @@ impl Stream<'_> {
         Ok(chunk)
     }
 
-    /// Waits until the disk can take `chunk` and those after it. Tells the sender at once if it cannot.
-    async fn until_room(
+    /// Waits until `course` no longer lets the chunk wait for disk space. Tells the sender at once if it does.
+    async fn verdict(
         &mut self,
-        room: &mut Room,
+        course: &mut course::Receiver,
         chunk: &peer::SnapshotChunk,
-    ) -> Result<(), ReceiveError> {
+        (is_first_of_stream, stored_bytes): (bool, u64),
+    ) -> Result<Verdict, ReceiveError> {
         let left = chunk.total_bytes.saturating_sub(chunk.done_bytes);
-        let (bytes, disk_space) = (self.store.space_for(left), self.disk_space);
-        let mut admits = || room.admits(disk_space.fits(bytes), Instant::now());
-        if chunk.last || (chunk.total_bytes > 0 && is_small(chunk.total_bytes)) || admits() {
-            return Ok(());
-        }
-        let refusal = peer::SnapshotAck {
+        let (space, until) = (
+            self.store.space_for(left),
+            Instant::now() + self.space_wait_max,
+        );
+        let mut refusal = Some(peer::SnapshotAck {
             lacks_space: true,
             ..due(chunk.seq)
-        };
-        self.send(refusal).await?;
-        let until = Instant::now() + self.space_wait_max;
-        while Instant::now() < until {
-            tokio::time::sleep(SPACE_CHECK_EVERY).await;
-            if admits() {
-                return Ok(());
+        });
+        loop {
+            let arrival = Arrival {
+                chunk,
+                is_first_of_stream,
+                stored_bytes,
+                rest_fits: self.disk_space.fits(space),
+                is_disk_full: self.disk_space.is_short(),
+            };
+            match course.judge(arrival, Instant::now()) {
+                Verdict::Wait if Instant::now() < until => {}
+                Verdict::Wait => return Err(ReceiveError::NoSpace(space)),
+                verdict => return Ok(verdict),
             }
+            if let Some(refusal) = refusal.take() {
+                self.send(refusal).await?;
+            }
+            tokio::time::sleep(SPACE_CHECK_EVERY).await;
         }
-        Err(ReceiveError::NoSpace(bytes))
     }
 }
 
@@ -249,33 +170,26 @@ impl Receiver {
         unless(&mut given_up, std::future::ready(Ok(()))).await?;
         let (mut ack, mut is_first) = (self.open(stream.store, &stream.header).await?, true);
         loop {
+            let bytes = self.partial.as_ref().map_or(0, |it| it.bytes);
             let next = async {
-                let expected = ack.next_seq;
+                let (expected, position) = (ack.next_seq, (std::mem::take(&mut is_first), bytes));
                 stream.send(ack).await?;
                 let chunk = stream.next(expected).await?;
-                if std::mem::take(&mut is_first) {
-                    stream.until_room(&mut self.room, &chunk).await?;
-                }
-                Ok(chunk)
+                let verdict = stream.verdict(&mut self.course, &chunk, position).await?;
+                Ok((chunk, verdict))
             };
-            let chunk = unless(&mut given_up, next).await?;
-            let bytes = self.partial.as_ref().map_or(0, |it| it.bytes);
-            if !is_small(bytes) && stream.disk_space.is_short() {
-                self.room.overflowed(Instant::now());
+            let (chunk, Verdict::Store { saves }) = unless(&mut given_up, next).await? else {
                 self.discard().await;
                 return Err(ReceiveError::NoSpace(bytes));
-            }
+            };
             let space = stream.store.space_for(chunk.data.len() as u64);
             stream.disk_space.take_stored(space);
             ack = due(chunk.seq + 1);
             let partial = self.partial.take().expect("a stream has opened it");
             let (store, record) = (stream.store.clone(), stream.header.applied_record.clone());
-            match blocking(move || partial.store(&store, chunk, record)).await? {
+            match blocking(move || partial.store(&store, chunk, record, saves)).await? {
                 Stored::Part(partial) => self.partial = Some(partial),
-                Stored::Whole(staged) => {
-                    self.room = Room::default();
-                    return Ok(staged);
-                }
+                Stored::Whole(staged) => return Ok(staged),
             }
         }
     }
@@ -291,12 +205,11 @@ impl Receiver {
             Some(partial) => partial,
             None => {
                 self.discard().await;
-                blocking(move || Partial::open(&store, id)).await?
+                blocking(move || Partial::open(&store, Some(id))).await?
             }
         };
-        let last_key = partial.intake.as_ref().map(|it| it.last_key().clone());
         Ok(peer::SnapshotAck {
-            last_key: last_key.unwrap_or_default(),
+            last_key: partial.last_key(),
             ..due(self.partial.insert(partial).next_seq)
         })
     }
@@ -308,6 +221,43 @@ impl Receiver {
         };
         blocking(move || intake.discard()).await;
         true
+    }
+
+    /// Returns the requests with which to fetch a lost state, in the order in which to put each to all peers.
+    ///
+    /// A begun snapshot comes first. Then comes the leader, because only it keeps the log and reports the progress.
+    pub async fn fetch_requests(
+        &mut self,
+        store: Arc<StateStore>,
+        group_id: u64,
+    ) -> Vec<peer::FetchSnapshotRequest> {
+        if self.partial.is_none() {
+            // If the store has failed, the next chunk reports that.
+            self.partial = blocking(move || Partial::open(&store, None)).await.ok();
+        }
+        let of_any = peer::FetchSnapshotRequest {
+            group_id,
+            lacks_space: self.course.lacks_space(),
+            ..Default::default()
+        };
+        let begun = self.partial.as_ref().filter(|it| it.next_seq > 0);
+        let resumption = begun.map(|partial| peer::FetchSnapshotRequest {
+            snapshot_id: partial.id.clone(),
+            next_seq: partial.next_seq,
+            last_key: partial.last_key(),
+            ..of_any.clone()
+        });
+        let of_leader = peer::FetchSnapshotRequest {
+            only_from_leader: true,
+            ..of_any.clone()
+        };
+        resumption.into_iter().chain([of_leader, of_any]).collect()
+    }
+
+    /// Returns whether to wait for the silent sender of a begun snapshot, instead of starting over with another.
+    pub fn waits_for_sender(&mut self, does_another_answer: bool) -> bool {
+        self.course
+            .waits_for_sender(does_another_answer, Instant::now())
     }
 
     /// Restores the lost state of a group from a peer's snapshot, and returns its applied index. The snapshot must reach
@@ -339,10 +289,7 @@ impl Receiver {
             disk_space,
             space_wait_max: limits::SNAPSHOT_NO_SPACE_PAUSE_MIN,
         };
-        let taken = self.take(stream, given_up).await;
-        // The next fetch gets another snapshot.
-        self.discard().await;
-        let staged = taken?;
+        let staged = self.take(stream, given_up).await?;
         blocking(move || staged.resume(&store)?.commit().map(|mut it| it.show())).await?;
         Ok(index)
     }
@@ -426,12 +373,6 @@ impl RaftGroup {
     pub async fn until_no_snapshot_is_received(&self) {
         self.receiving.lock().await.partial = None;
     }
-}
-
-/// Returns whether a snapshot is small enough to use the disk's reserve. A node with a full disk must still receive
-/// `system`, to learn which keyspaces were dropped to free space.
-fn is_small(bytes: u64) -> bool {
-    bytes <= limits::LOAD_BYTES_MAX
 }
 
 fn index_of(applied_record: &[u8]) -> Result<u64, DecodeError> {

@@ -4,23 +4,28 @@
 //! connection, that chunk is still in the sender's window. After a restart of the receiver, the sender reads again from
 //! the receiver's last key.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::StreamExt;
 use holdfast_proto::peer;
 use openraft::type_config::alias::SnapshotOf;
-use tokio::{sync::mpsc, time::Instant};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     codec::{DecodeError, log_id_to_wire, vote_from_wire, vote_to_wire},
-    snapshot::{LiveSnapshot, Position, SnapshotData, new_id, read_chunks},
+    snapshot::{Chunks, LiveSnapshot, Position, SnapshotData, new_id, read_chunks},
+    snapshot_course::Event,
     snapshot_rate::SnapshotRate,
     snapshot_transfers::Tracker,
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote},
 };
-use crate::limits;
 
 /// Why a snapshot could not be sent.
 #[derive(Debug, thiserror::Error)]
@@ -39,58 +44,13 @@ pub(super) enum SendError {
     Outdated(NodeId),
 }
 
-/// The retry delays, the timeout and the rate limit of snapshot transfers.
+/// The timeout and the rate limit of snapshot transfers.
 #[derive(Clone)]
 pub(super) struct Pace {
-    /// The first delay before an interrupted transfer is resumed.
-    pub pause: Duration,
-    /// The longest delay before a peer that does not answer is tried again.
-    pub pause_max: Duration,
     /// The timeout for the receiver's next acknowledgement.
     pub stall_max: Duration,
     /// The bandwidth limit that all transfers of the node share.
     pub rate: Arc<SnapshotRate>,
-}
-
-/// How far one stream has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Reached {
-    Nothing,
-    /// The receiver has said where to go on.
-    Receiver,
-    /// It has taken a chunk.
-    Progress,
-}
-
-/// Decides whether an interrupted transfer goes on, and when.
-#[derive(Default)]
-struct Patience {
-    /// The streams in a row that have delivered nothing.
-    failures: u32,
-    /// When the last stream with progress ended.
-    progressed_at: Option<Instant>,
-}
-
-impl Patience {
-    /// Returns the pause after a stream has ended, or `None` if a newer snapshot should be taken.
-    fn pause(&mut self, reached: Reached, pace: &Pace, now: Instant) -> Option<Duration> {
-        if reached == Reached::Progress {
-            (self.failures, self.progressed_at) = (0, Some(now));
-        }
-        let goes_on = match self.progressed_at {
-            Some(at) => now < at + limits::SNAPSHOT_KEPT_MAX,
-            None => self.failures < limits::SNAPSHOT_STARTS_MAX,
-        };
-        let longest = match reached {
-            Reached::Nothing => pace.pause_max,
-            Reached::Receiver | Reached::Progress => limits::SNAPSHOT_REFUSED_PAUSE_MAX,
-        };
-        let pause = pace
-            .pause
-            .saturating_mul(2_u32.saturating_pow(self.failures));
-        self.failures = self.failures.saturating_add(1);
-        goes_on.then_some(pause.min(longest))
-    }
 }
 
 /// Sends a snapshot of this node's state to a peer, and waits until the peer has installed it. Returns the peer's vote.
@@ -119,23 +79,22 @@ pub(super) async fn send(
         header,
         live: live.into(),
         source: None,
-        reached: Reached::Nothing,
         window: VecDeque::new(),
         next_seq: 0,
     };
-    let (mut patience, to) = (Patience::default(), tracker.to);
+    let to = tracker.to;
     loop {
         let error = match transfer.attempt(transport).await {
             Err(SendError::Transport(error)) => error,
             done => return done,
         };
-        if transfer.reached == Reached::Progress {
+        if tracker.course().has_progressed() {
             tracing::warn!(group = group_id, to, %error, "snapshot transfer broke off; resuming");
         }
         if tracker.is_outdated() {
             return Err(SendError::Outdated(to));
         }
-        let pause = patience.pause(transfer.reached, pace, Instant::now());
+        let pause = tracker.course().broken(Instant::now());
         tokio::time::sleep(pause.ok_or(error)?).await;
     }
 }
@@ -151,9 +110,7 @@ struct Transfer<'a> {
     header: peer::SnapshotHeader,
     live: Arc<LiveSnapshot>,
     /// `None` until the peer has answered, so that nothing is read for a dead one.
-    source: Option<mpsc::Receiver<io::Result<peer::SnapshotChunk>>>,
-    /// How far the present stream has come.
-    reached: Reached,
+    source: Option<Chunks>,
     window: VecDeque<peer::SnapshotChunk>,
     next_seq: u64,
 }
@@ -173,6 +130,7 @@ impl Transfer<'_> {
 
     /// Handles an acknowledgement. Returns the number of chunks that it removes from the window.
     fn acknowledged(&mut self, ack: peer::SnapshotAck) -> Result<usize, SendError> {
+        self.tracker.step(Event::Answered);
         let wanted = ack.next_seq;
         let goes_back = wanted < self.first_kept() && !ack.last_key.is_empty();
         if self.source.is_none() || goes_back {
@@ -180,27 +138,31 @@ impl Transfer<'_> {
                 seq: wanted,
                 last_key: ack.last_key,
             };
-            self.source = Some(read_chunks(self.live.clone(), from, self.pace.rate.clone()));
+            self.source = Some(read_chunks(
+                self.live.clone(),
+                from,
+                self.pace.rate.clone(),
+            )?);
             (self.next_seq, self.header.chunks) = (wanted, 0);
             self.window.clear();
             return Ok(0);
         }
         let delivered = self.window.partition_point(|chunk| chunk.seq < wanted);
         for chunk in self.window.drain(..delivered) {
-            self.tracker.delivered(&chunk);
+            self.tracker.step(Event::Stored(&chunk));
         }
         let (to, kept) = (self.tracker.to, self.first_kept());
         if kept != wanted {
             return Err(SendError::Forgotten { to, wanted, kept });
         }
         if let Some(chunk) = self.window.front().filter(|_| ack.lacks_space) {
-            self.tracker.does_not_fit(chunk);
+            self.tracker.step(Event::Refused(chunk));
         }
         Ok(delivered)
     }
 
     async fn attempt(&mut self, transport: &dyn PeerTransport) -> Result<Vote, SendError> {
-        self.reached = Reached::Nothing;
+        self.tracker.step(Event::Opened);
         let (tx, rx) = mpsc::channel(1);
         let opening = peer::SnapshotChunk {
             header: Some(self.header.clone()),
@@ -212,13 +174,7 @@ impl Transfer<'_> {
         let mut acks = transport.snapshot(self.tracker.to, chunks).await?;
         let mut sent = 0;
         loop {
-            let in_flight_max = match self.reached {
-                Reached::Nothing => 0,
-                // The first chunk tells the size, which the receiver may refuse.
-                Reached::Receiver => 1,
-                Reached::Progress => limits::SNAPSHOT_WINDOW_CHUNKS_MAX,
-            };
-            let may_send = sent < in_flight_max;
+            let may_send = sent < self.tracker.course().window();
             let unsent = self.window.get(sent).filter(|_| may_send).cloned();
             let wants_more = may_send && unsent.is_none() && self.header.chunks == 0;
             let source = self.source.as_mut();
@@ -230,16 +186,15 @@ impl Transfer<'_> {
                         Ok(Some(ack)) => ack?,
                     };
                     if ack.done {
-                        self.tracker.installed();
+                        self.tracker.step(Event::Installed);
                         return Ok(vote_from_wire(ack.vote)?);
                     }
+                    let had_progressed = self.tracker.course().has_progressed();
                     let delivered = self.acknowledged(ack)?;
                     sent = sent.saturating_sub(delivered);
-                    if delivered > 0 && self.reached < Reached::Progress && self.tracker.is_outdated() {
+                    if delivered > 0 && !had_progressed && self.tracker.is_outdated() {
                         return Err(SendError::Outdated(self.tracker.to));
                     }
-                    let reached = if delivered > 0 { Reached::Progress } else { Reached::Receiver };
-                    self.reached = self.reached.max(reached);
                 }
                 permit = tx.reserve(), if unsent.is_some() => {
                     let permit = permit.map_err(|_| self.lost("the stream was closed"))?;
@@ -248,10 +203,10 @@ impl Transfer<'_> {
                         sent += 1;
                     }
                 }
-                chunk = async { source?.recv().await }, if wants_more => {
+                chunk = async { source?.next().await }, if wants_more => {
                     let stopped = || io::Error::other("the reader of the snapshot stopped early");
                     let chunk = chunk.ok_or_else(stopped)??;
-                    self.tracker.announced(&chunk);
+                    self.tracker.step(Event::Read(&chunk));
                     self.next_seq = chunk.seq + 1;
                     if chunk.last {
                         self.header.chunks = self.next_seq;
@@ -259,42 +214,6 @@ impl Transfer<'_> {
                     self.window.push_back(chunk);
                 }
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the pauses between streams that all come as far as `reached`, until the sender gives up.
-    fn pauses(mut patience: Patience, reached: Reached) -> Vec<Duration> {
-        let pace = Pace {
-            pause: limits::PEER_RETRY_MIN,
-            pause_max: limits::PEER_RETRY_MAX,
-            stall_max: Duration::MAX,
-            rate: Arc::new(SnapshotRate::new(1)),
-        };
-        let mut now = patience.progressed_at.unwrap_or_else(Instant::now);
-        let next = || patience.pause(reached, &pace, now).inspect(|it| now += *it);
-        std::iter::from_fn(next).collect()
-    }
-
-    #[test]
-    fn only_a_transfer_that_has_begun_outlasts_a_long_outage() {
-        let unbegun = pauses(Patience::default(), Reached::Nothing);
-        assert_eq!(unbegun.len(), limits::SNAPSHOT_STARTS_MAX as usize);
-        for (reached, longest) in [
-            (Reached::Nothing, limits::PEER_RETRY_MAX),
-            (Reached::Receiver, limits::SNAPSHOT_REFUSED_PAUSE_MAX),
-        ] {
-            let begun = Patience {
-                failures: 0,
-                progressed_at: Some(Instant::now()),
-            };
-            let pauses = pauses(begun, reached);
-            assert!(pauses.iter().sum::<Duration>() >= limits::SNAPSHOT_KEPT_MAX);
-            assert_eq!(pauses.last(), Some(&longest));
         }
     }
 }

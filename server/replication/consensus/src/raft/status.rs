@@ -50,6 +50,8 @@ impl RaftGroup {
 
     /// Returns the progress of the snapshots that this leader sends.
     pub fn copies(&self) -> Vec<ReplicaCopy> {
+        // This forgets the followers that have caught up.
+        self.needed_after(false);
         self.sending.copies(Instant::now())
     }
 

@@ -99,12 +99,13 @@ impl Peer {
     }
 
     /// Returns whether the outgoing connection is missing, or has been unanswered for twice the timeout.
-    fn needs_new_outgoing(&self, timeout: Duration, now: Time) -> bool {
+    pub(super) fn needs_new_outgoing(&self, timeout: Duration, now: Time) -> bool {
         self.outgoing.as_ref().is_none_or(|outgoing| {
             let answered = outgoing
                 .echoed
                 .unwrap_or(outgoing.since)
-                .max(outgoing.since);
+                .max(outgoing.since)
+                .max(self.quiet.answered_at);
             now.since(answered.max(self.counts_from)) > 2 * timeout
         })
     }

@@ -31,6 +31,10 @@ impl Peer {
         sent_before: Option<Time>,
         arrival: Arrival,
     ) {
+        // On a quiet link, the peer holds an answer for so long that the drift of the clocks would show.
+        if message.held >= Some(limits::QUIET_BEAT_INTERVAL / 2) {
+            return;
+        }
         let elapsed = arrival.read_at.since(echo);
         let longest = elapsed.saturating_sub(message.held.unwrap_or_default());
         let is_exact = message.held.is_some() && !arrival.is_late && echo > self.excused_at;

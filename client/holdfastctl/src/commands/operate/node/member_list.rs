@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_client::proto::v1::{
-    ListMembersResponse, Member, MemberReplica, MemberRole, MemberState, MemberStatus,
+    ListMembersResponse, Member, MemberReplica, MemberRole, MemberState, MemberStatus, ReplicaCopy,
 };
 
 use crate::{
@@ -186,15 +186,20 @@ pub fn settling(list: &ListMembersResponse) -> Option<Pending> {
     (!list.is_settled).then(|| blocked(list).unwrap_or_else(moving).into())
 }
 
+fn copy_of(replica: &MemberReplica) -> Option<(String, ReplicaCopy)> {
+    Some((replica.keyspace.clone(), replica.copy?))
+}
+
 /// Returns the progress of moving all replicas off the node `old`.
 pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
     let mut left: BTreeMap<String, Option<u64>> = BTreeMap::new();
     left.extend(old.duties().map(|replica| (replica.keyspace.clone(), None)));
-    let mut copying = None;
+    let (mut copying, mut copies) = (None, BTreeMap::new());
     for new in of(list).filter(|listed| listed.id() != old.id() && !listed.member.is_reader()) {
         for replica in new.duties().filter(|replica| !replica.is_voter) {
             if let Some(lag) = left.get_mut(&replica.keyspace) {
                 *lag = replica.lag_entries;
+                copies.extend(copy_of(replica));
                 copying = Some(format!("copying {} to {}", replica.keyspace, new.label()));
             }
         }
@@ -213,6 +218,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
         action: "moved",
         done: 0,
         left,
+        copies,
     };
     Pending {
         reason,
@@ -247,6 +253,7 @@ pub fn joining(list: &ListMembersResponse, new: Listed<'_>) -> Option<Pending> {
         action: "caught up",
         done,
         left,
+        copies: all.iter().filter_map(copy_of).collect(),
     };
     Some(Pending {
         reason,

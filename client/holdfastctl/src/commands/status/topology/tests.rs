@@ -1,4 +1,4 @@
-use holdfast_client::proto::v1::{ReplicaLag, ZoneDistance};
+use holdfast_client::proto::v1::{ReplicaCopy, ReplicaLag, ZoneDistance};
 
 use super::*;
 

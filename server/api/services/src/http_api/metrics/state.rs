@@ -4,7 +4,10 @@
 //! describe every replica on this node.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::UNIX_EPOCH,
 };
 
@@ -12,6 +15,7 @@ use holdfast_consensus::group::Group;
 use holdfast_detector::State;
 use holdfast_host::Durations;
 use holdfast_keyspace::{DEFAULT, SYSTEM};
+use holdfast_proto::v1::ReplicaCopy;
 use holdfast_transport::traffic::Traffic;
 use prometheus::{
     CounterVec, GaugeVec, Opts,
@@ -280,6 +284,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     }
     node(&mut families, context);
     traffic(&mut families, context);
+    copies(&mut families, &groups);
     families.0.extend(super::changes::collect(context));
     families.0.extend(context.integrity.metrics());
     families.0.extend(context.monitor.metrics());
@@ -333,6 +338,33 @@ fn storage(families: &mut Families, group: &Group) {
         "1 if free space is below the reserve.",
         Some(group.raft().disk_space().is_short().into()),
     );
+}
+
+fn copies(families: &mut Families, groups: &[Arc<Group>]) {
+    let of_group = |group: &Arc<Group>| {
+        let keyspace = group.keyspace().to_owned();
+        let copies = group.raft().copies().into_iter();
+        copies.map(move |copy| ([keyspace.clone(), copy.node_id.to_string()], copy))
+    };
+    let copies = Vec::from_iter(groups.iter().flat_map(of_group));
+    let mut add = |name: &str, help: &str, read: fn(&ReplicaCopy) -> u64| {
+        let series = copies.iter();
+        let series = series.map(|(labels, copy)| (labels.clone(), read(copy) as f64));
+        let name = format!("holdfast_copy_{name}");
+        families.gauges(&name, help, ["keyspace", "node"], series);
+    };
+    let help = "Estimated size of a copy that this node sends to another.";
+    add("size_bytes", help, |it| it.total_bytes);
+    add(
+        "done_bytes",
+        "The part of that copy which has arrived.",
+        |it| it.done_bytes,
+    );
+    add("bytes_per_second", "Mean rate of that copy.", |it| {
+        it.bytes_per_second
+    });
+    let help = "1 if that copy waits for space on the receiver's disk.";
+    add("lacks_space", help, |it| it.lacks_space.into());
 }
 
 fn traffic(families: &mut Families, context: &ServiceContext) {

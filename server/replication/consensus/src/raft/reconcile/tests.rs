@@ -171,8 +171,8 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
         let (log_dir, state_dir) = (path(&format!("log-{tail}")), path(&format!("state-{tail}")));
         let (log, store) = (open_log(&log_dir), scripted::open_state(&state_dir));
         let written = written(&log, tail, committed.index + 4, tail.max(3)).await;
-        let chunks = peer.stream_snapshot().await.unwrap();
-        let chunks = chunks.map(|chunk| chunk.unwrap());
+        let chunks = peer.stream_snapshot(2, Default::default()).await.unwrap();
+        let chunks = chunks.unwrap().map(|chunk| chunk.unwrap());
         let mut receiver = Receiver::default();
         let silent = Box::pin(futures_util::stream::pending());
         let unwanted = receiver.restore_state(store.clone(), silent, 2, &space, ready(()));

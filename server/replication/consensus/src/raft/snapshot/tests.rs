@@ -26,15 +26,17 @@ use holdfast_store::{
 use holdfast_wal::Log;
 use openraft::{entry::RaftEntry, storage::RaftStateMachine};
 use tempfile::TempDir;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::*;
+use crate::limits;
 use crate::raft::{
     NodeId, PeerTransport, RaftGroup, TransportError, Tuning, Voter,
     codec::log_id,
     scripted::{self, Eventual, Script, SnapshotAcks, SnapshotChunks},
     snapshot_sender::{Pace, SendError, send},
-    snapshot_transfers::Sending,
+    snapshot_transfers::{BegunBy, Sending},
     state_machine::GroupStateMachine,
     type_config::{Entry, LeaderId, Proposal, Vote},
 };
@@ -216,12 +218,10 @@ async fn send_state(
         committed: true,
     };
     let pace = Pace {
-        pause: Duration::from_millis(10),
-        pause_max: Duration::from_millis(100),
         stall_max: STALL,
         rate: Arc::new(SnapshotRate::new(u64::MAX)),
     };
-    let tracker = sending.begin(1, snapshot.meta.last_log_id.unwrap().index);
+    let tracker = sending.begin(1, BegunBy::Leader, snapshot.meta.last_log_id.unwrap().index);
     let sent = send(to, 1, vote, snapshot, &pace, &tracker);
     let sent = tokio::time::timeout(Duration::from_secs(120), sent).await;
     sent.expect("the transfer ends")
@@ -397,10 +397,10 @@ async fn all_transfers_of_a_node_share_one_rate() {
     let mut transfers = Vec::new();
     for _ in 0..3 {
         let live = live(&mut machine).await;
-        let mut chunks = read_chunks(live, Position::default(), rate.clone());
+        let mut chunks = read_chunks(live, Position::default(), rate.clone()).unwrap();
         transfers.push(tokio::spawn(async move {
             let mut bytes = 0;
-            while let Some(chunk) = chunks.recv().await {
+            while let Some(chunk) = chunks.next().await {
                 bytes += chunk.unwrap().data.len() as u64;
             }
             bytes
@@ -436,12 +436,9 @@ async fn begun(bytes: u64, chunks: usize) -> (SnapshotChunks, TempDir) {
         header: Some(header),
         ..Default::default()
     };
-    let sent = read_chunks(
-        live,
-        Position::default(),
-        Arc::new(SnapshotRate::new(u64::MAX)),
-    );
-    let sent = ReceiverStream::new(sent).map(|chunk| chunk.unwrap());
+    let rate = Arc::new(SnapshotRate::new(u64::MAX));
+    let sent = read_chunks(live, Position::default(), rate).unwrap();
+    let sent = sent.map(|chunk| chunk.unwrap());
     let sent = stream::once(std::future::ready(opening)).chain(sent.take(chunks));
     (Box::pin(sent), dir)
 }

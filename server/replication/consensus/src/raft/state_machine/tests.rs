@@ -269,9 +269,10 @@ async fn received(machine: &GroupStateMachine, store: &StateStore) -> SnapshotDa
     let live = machine.live_snapshot().unwrap();
     let applied_record = live.applied_record().clone();
     let rate = Arc::new(SnapshotRate::new(u64::MAX));
-    let mut chunks = snapshot::read_chunks(live.into(), snapshot::Position::default(), rate);
+    let mut chunks =
+        snapshot::read_chunks(live.into(), snapshot::Position::default(), rate).unwrap();
     let mut intake = store.begin_intake().unwrap();
-    while let Some(chunk) = chunks.recv().await {
+    while let Some(chunk) = chunks.next().await {
         let records = wire::Chunk::decode(chunk.unwrap().data).unwrap().records;
         let writes = records.into_iter().map(|record| mvcc::Write {
             key: record.key,

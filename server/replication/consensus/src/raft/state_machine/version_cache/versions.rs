@@ -68,7 +68,7 @@ impl Default for VersionCache {
 }
 
 impl VersionCache {
-    /// Creates a cache of `bytes` for all groups of a node. A quarter of it is the filter of written keys, whose false
+    /// Creates a cache of `bytes` for all groups of a node. Up to a quarter is the filter of written keys, whose false
     /// positives cause more seeks as it fills. In the rest, a key of 16 bytes takes about 48 bytes. When that is full,
     /// some keys are evicted, and their next write seeks in the store.
     pub fn new(bytes: usize) -> Self {
@@ -328,7 +328,9 @@ impl Shard {
             held: 0,
             filling: 0,
             random: seed | 1,
-            written: KeyFilter::of_bytes(bytes_max / 3),
+            written: KeyFilter::of_bytes(
+                (bytes_max / 3).min(limits::WRITTEN_KEYS_FILTER_BYTES_MAX / SHARDS),
+            ),
         }
     }
 

@@ -1,0 +1,333 @@
+//! Decides the course of a snapshot transfer, at both ends. It reads no clock and no disk, and sends nothing.
+//!
+//! ```text
+//!   sender     Offered ── a chunk is stored ─▶ Moving ── the last one is ─▶ CatchingUp ─▶ forgotten
+//!                 │ a few broken streams          │ none for 10 minutes, or its log is gone
+//!                 └─▶ a newer snapshot ◀──────────┘
+//!
+//!   receiver   a chunk ─┬─ the rest does not fit ─▶ Wait
+//!                       ├─ the disk is full ──────▶ Discard, and refuse the next for a time that doubles
+//!                       └─▶ Store, and now and then save the position
+//! ```
+//!
+//! The sender keeps the entries after the snapshot until the follower has caught up. Without them, a follower would need
+//! one snapshot after another for as long as clients write.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use holdfast_proto::{peer::SnapshotChunk, v1::ReplicaCopy};
+
+use crate::limits;
+
+/// How long the log keeps the entries for a follower that has not stored a single chunk. Its disk may hang for hours.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
+/// How long a transfer counts as moving after its last chunk. After an outage, TCP can pause for as long again.
+const MOVES_WITHIN: Duration = Duration::from_secs(30);
+/// How long the last chunks of a stream without acknowledgements may still be lost in the connection.
+const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+/// How long after a chunk its receiver is surely still busy with the snapshot.
+const BUSY_FOR: Duration = Duration::from_secs(2);
+
+/// What the sender learns.
+#[derive(Clone, Copy)]
+pub(super) enum Event<'a> {
+    /// It opens a stream.
+    Opened,
+    /// The receiver has said where to go on.
+    Answered,
+    /// A chunk has been read. It tells the size of the snapshot.
+    Read(&'a SnapshotChunk),
+    Stored(&'a SnapshotChunk),
+    /// The receiver has no space for this chunk and those after it.
+    Refused(&'a SnapshotChunk),
+    Installed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The follower has stored no chunk.
+    Offered,
+    /// It has last stored one at this time.
+    Moving(Instant),
+    /// It has installed the snapshot, and has caught up once it has the entry `goal`.
+    CatchingUp { goal: u64, moved_at: Instant },
+}
+
+/// How far one stream has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Reached {
+    Nothing,
+    Receiver,
+    Progress,
+}
+
+/// The entries that a follower needs after its snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Need {
+    pub(super) after: u64,
+    snapshot_bytes: u64,
+}
+
+impl Need {
+    /// Returns whether a log that is far too long should still keep so many entries.
+    pub(super) fn is_cheaper_than_another_snapshot(&self, entries: u64, bytes: u64) -> bool {
+        bytes <= self.snapshot_bytes && entries <= limits::LOG_AFTER_SNAPSHOT_ENTRIES_MAX
+    }
+}
+
+/// The sending end of one transfer.
+#[derive(Debug)]
+pub(super) struct Sender {
+    /// The follower needs the entries after this index.
+    after: u64,
+    began: Instant,
+    stage: Stage,
+    reached: Reached,
+    /// The streams that have ended since a chunk was stored.
+    failures: u32,
+    /// `None` until the follower has answered, and the first chunk is read.
+    progress: Option<ReplicaCopy>,
+}
+
+impl Sender {
+    pub(super) fn new(after: u64, now: Instant) -> Self {
+        Self {
+            after,
+            began: now,
+            stage: Stage::Offered,
+            reached: Reached::Nothing,
+            failures: 0,
+            progress: None,
+        }
+    }
+
+    pub(super) fn step(&mut self, event: Event<'_>, now: Instant) {
+        let at = |chunk: &SnapshotChunk, lacks_space| ReplicaCopy {
+            done_bytes: chunk.done_bytes,
+            total_bytes: chunk.total_bytes,
+            lacks_space,
+            ..ReplicaCopy::default()
+        };
+        match event {
+            Event::Opened => self.reached = Reached::Nothing,
+            Event::Answered => self.reached = self.reached.max(Reached::Receiver),
+            Event::Read(chunk) => self.progress = self.progress.or(Some(at(chunk, false))),
+            Event::Refused(chunk) => self.progress = Some(at(chunk, true)),
+            Event::Stored(chunk) => {
+                if self.stage == Stage::Offered {
+                    // A wait for space says nothing about the rate.
+                    self.began = now;
+                }
+                self.stage = Stage::Moving(now);
+                (self.reached, self.failures) = (Reached::Progress, 0);
+                self.progress = Some(at(chunk, false));
+            }
+            Event::Installed => {
+                let (goal, moved_at) = (u64::MAX, now);
+                self.stage = Stage::CatchingUp { goal, moved_at };
+            }
+        }
+    }
+
+    /// Returns how many chunks the present stream may send without an acknowledgement.
+    pub(super) fn window(&self) -> usize {
+        match self.reached {
+            Reached::Nothing => 0,
+            // The first chunk tells the size, which the receiver may refuse.
+            Reached::Receiver => 1,
+            Reached::Progress => limits::SNAPSHOT_WINDOW_CHUNKS_MAX,
+        }
+    }
+
+    /// Returns whether the present stream has delivered a chunk.
+    pub(super) fn has_progressed(&self) -> bool {
+        self.reached == Reached::Progress
+    }
+
+    /// Returns the pause after a stream has broken, or `None` if a newer snapshot should be taken.
+    pub(super) fn broken(&mut self, now: Instant) -> Option<Duration> {
+        let goes_on = match self.stage {
+            Stage::Offered => self.failures < limits::SNAPSHOT_STARTS_MAX,
+            Stage::Moving(_) | Stage::CatchingUp { .. } => self.may_resume(now),
+        };
+        let longest = match self.reached {
+            Reached::Nothing => limits::PEER_RETRY_MAX,
+            Reached::Receiver | Reached::Progress => limits::SNAPSHOT_REFUSED_PAUSE_MAX,
+        };
+        let pause = limits::PEER_RETRY_MIN.saturating_mul(2_u32.saturating_pow(self.failures));
+        self.failures = self.failures.saturating_add(1);
+        goes_on.then_some(pause.min(longest))
+    }
+
+    /// Returns whether the view of the snapshot is worth keeping for another stream.
+    pub(super) fn may_resume(&self, now: Instant) -> bool {
+        match self.stage {
+            Stage::Offered => now < self.began + MOVES_WITHIN,
+            Stage::Moving(at) => now < at + limits::SNAPSHOT_KEPT_MAX,
+            Stage::CatchingUp { moved_at, .. } => now < moved_at + ARRIVES_WITHIN,
+        }
+    }
+
+    /// Returns whether a log that begins after `purged` lacks entries that the follower needs.
+    pub(super) fn is_outdated(&self, purged: u64) -> bool {
+        self.after < purged
+    }
+
+    /// Returns whether the follower has lately stored a chunk, and needs more.
+    pub(super) fn is_moving(&self, now: Instant) -> bool {
+        matches!(self.stage, Stage::Moving(at) if now < at + MOVES_WITHIN)
+    }
+
+    /// Returns whether the receiver is storing the snapshot right now.
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        matches!(self.stage, Stage::Moving(at) if now < at + BUSY_FOR)
+    }
+
+    pub(super) fn is_installed(&self) -> bool {
+        matches!(self.stage, Stage::CatchingUp { .. })
+    }
+
+    /// Records that the follower `has` so much of a log that ends at `last`, if it is a member. Returns whether the
+    /// transfer is over.
+    pub(super) fn replicated(&mut self, has: Option<u64>, last: u64, now: Instant) -> bool {
+        let Stage::CatchingUp { goal, moved_at } = &mut self.stage else {
+            return false;
+        };
+        let Some(has) = has else {
+            return true;
+        };
+        if has > self.after {
+            (self.after, *moved_at) = (has, now);
+        }
+        // Under steady writes, a follower is never at the very end of the log.
+        let has_caught_up = has >= std::mem::replace(goal, last).min(last);
+        has_caught_up || now >= *moved_at + limits::SNAPSHOT_KEPT_MAX
+    }
+
+    /// Returns the entries to keep for the follower.
+    pub(super) fn need(&self, purged: u64, now: Instant) -> Option<Need> {
+        let has_stalled = self.stage == Stage::Offered && now >= self.began + STARTS_WITHIN;
+        (!self.is_outdated(purged) && !has_stalled).then(|| Need {
+            after: self.after,
+            snapshot_bytes: self.progress.map_or(0, |it| it.total_bytes),
+        })
+    }
+
+    /// Returns the progress for operators and for placement, without the node. It lasts until the follower has caught
+    /// up, because another leader would not have kept the entries.
+    pub(super) fn report(&self, now: Instant) -> Option<ReplicaCopy> {
+        let mut progress = self.progress?;
+        if self.is_installed() {
+            progress.done_bytes = progress.total_bytes;
+        }
+        if self.stage != Stage::Offered && !progress.lacks_space {
+            let seconds = now.duration_since(self.began).as_secs_f64().max(1.0);
+            progress.bytes_per_second = (progress.done_bytes as f64 / seconds) as u64;
+        }
+        Some(progress)
+    }
+}
+
+/// The receiver's situation when a chunk has arrived.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival<'a> {
+    pub(super) chunk: &'a SnapshotChunk,
+    pub(super) is_first_of_stream: bool,
+    /// The size of the chunks before it.
+    pub(super) stored_bytes: u64,
+    /// The disk has space for the announced size of the rest.
+    pub(super) rest_fits: bool,
+    /// The disk has only its reserve left.
+    pub(super) is_disk_full: bool,
+}
+
+/// What the receiver does with a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Store {
+        /// Make the position after the chunk durable, for the case of a restart.
+        saves: bool,
+    },
+    /// Tell the sender that space is lacking, and judge the chunk again later.
+    Wait,
+    /// Remove what has arrived, because it has filled the disk.
+    Discard,
+}
+
+/// The receiving end of all transfers to one replica.
+///
+/// The announced size is an estimate, and an older sender announces none. So a snapshot can still fill the disk. One that
+/// only seems too large is tried in the end.
+#[derive(Debug, Default)]
+pub(super) struct Receiver {
+    /// Since when the announced sizes have been too large.
+    refused_since: Option<Instant>,
+    /// The snapshots in a row that have filled the disk.
+    overflows: u32,
+    not_before: Option<Instant>,
+    lacks_space: bool,
+    /// Since when the sender of a begun snapshot has been missed, although another peer answers.
+    missed_since: Option<Instant>,
+}
+
+impl Receiver {
+    pub(super) fn judge(&mut self, arrival: Arrival<'_>, now: Instant) -> Verdict {
+        let chunk = arrival.chunk;
+        let is_announced = chunk.total_bytes > 0;
+        let is_exempt = chunk.last || (is_announced && is_small(chunk.total_bytes));
+        let fits = arrival.rest_fits || !is_announced;
+        self.lacks_space = arrival.is_first_of_stream && !is_exempt && !self.admits(fits, now);
+        if self.lacks_space {
+            return Verdict::Wait;
+        }
+        if arrival.is_disk_full && !is_small(arrival.stored_bytes) {
+            let factor = 2_u32.saturating_pow(self.overflows);
+            let pause = limits::SNAPSHOT_NO_SPACE_PAUSE_MIN.saturating_mul(factor);
+            self.not_before = Some(now + pause.min(limits::SNAPSHOT_NO_SPACE_PAUSE_MAX));
+            self.overflows = self.overflows.saturating_add(1);
+            return Verdict::Discard;
+        }
+        self.missed_since = None;
+        if chunk.last {
+            *self = Self::default();
+        }
+        let stored = chunk.seq + 1;
+        let interval = stored.next_power_of_two() / limits::SNAPSHOT_SAVED_EVERY_FRACTION;
+        let saves = stored.is_multiple_of(interval.max(limits::SNAPSHOT_SAVED_EVERY_CHUNKS_MIN));
+        Verdict::Store { saves }
+    }
+
+    fn admits(&mut self, fits: bool, now: Instant) -> bool {
+        if self.not_before.is_some_and(|at| now < at) {
+            return false;
+        }
+        let since = *self.refused_since.get_or_insert(now);
+        let admits = fits || now >= since + limits::SNAPSHOT_NO_SPACE_PAUSE_MAX;
+        if admits {
+            self.refused_since = None;
+        }
+        admits
+    }
+
+    /// Returns whether the last chunk had to wait.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.lacks_space
+    }
+
+    /// Returns whether to wait for the silent sender of a begun snapshot, instead of starting over with another peer.
+    /// While that one answers, the wait is short: the group may lack a quorum without this replica.
+    pub(super) fn waits_for_sender(&mut self, does_another_answer: bool, now: Instant) -> bool {
+        self.missed_since = does_another_answer.then(|| self.missed_since.unwrap_or(now));
+        let is_recent = |since| now < since + limits::SNAPSHOT_SENDER_MISSED_MAX;
+        self.missed_since.is_none_or(is_recent)
+    }
+}
+
+/// Returns whether a snapshot is small enough to use the disk's reserve. A node with a full disk must still receive
+/// `system`, to learn which keyspaces were dropped to free space.
+fn is_small(bytes: u64) -> bool {
+    bytes <= limits::LOAD_BYTES_MAX
+}

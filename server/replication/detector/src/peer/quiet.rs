@@ -1,0 +1,86 @@
+//! Saves most heartbeats on the link between two unused nodes. Traffic between zones costs money.
+//!
+//! ```text
+//!   full    A ─ beat ─▶ B ─ answer ─▶ A, and the same from B      every 48 or 96 ms
+//!   quiet   the same                                              every 2 s
+//!           and from a node that leads: one byte, not answered    every 96 ms
+//! ```
+//!
+//! A link is quiet while both nodes offer that. Either ends it with one message.
+//!
+//! The timeout for a peer stays the same. But its silence counts only from when it owes something: an answer, or a
+//! pulse. So a leader that stops is suspected as soon as on a full link. A pulse has no echo, so it only postpones a
+//! suspicion, and only while no heartbeat waits for its answer.
+
+use std::time::Duration;
+
+use super::Peer;
+use crate::{limits, message::Pace, time::Time};
+
+/// The pace of the link with one peer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Quiet {
+    /// What this node has last offered.
+    pub offered: Pace,
+    /// Both nodes have offered a quiet link.
+    pub is_agreed: bool,
+    /// The last time at which the link was quiet, and all heartbeats were answered.
+    pub(super) answered_at: Time,
+    /// When the peer's last pulse would have been asked for, had it been an answer.
+    pulsed_at: Option<Time>,
+}
+
+impl Peer {
+    /// Offers `wanted` if the link is sound. Returns whether the pace has changed, which the peer must hear at once.
+    pub fn offer(&mut self, wanted: Pace, timeout: Duration, now: Time) -> bool {
+        let is_sound = self.by_heartbeats.is_none()
+            && self.round_trip.is_settled()
+            && !self.needs_new_outgoing(timeout, now);
+        let before = (self.quiet.offered, self.quiet.is_agreed);
+        self.quiet.offered = if is_sound { wanted } else { Pace::Full };
+        self.quiet.is_agreed = self.quiet.offered != Pace::Full && self.their_pace() != Pace::Full;
+        before != (self.quiet.offered, self.quiet.is_agreed)
+    }
+
+    /// Discounts the time up to `now`, if the link is quiet and the peer owes no answer.
+    pub fn excuse_quiet(&mut self, now: Time) {
+        let outgoing = self.outgoing.as_ref();
+        if self.quiet.is_agreed && outgoing.is_some_and(|it| it.echoed == it.sent_at) {
+            self.quiet.answered_at = now;
+            // The peer watches the connection that it has dialed, and ends the quiet if that fails.
+            self.excuse_incoming(now);
+        }
+    }
+
+    /// Returns whether the peer gets a heartbeat when the rhythm has one due.
+    pub fn needs_beat(&self, now: Time) -> bool {
+        let sent_at = self.outgoing.as_ref().and_then(|it| it.sent_at);
+        !self.quiet.is_agreed
+            || self.attempt.is_some()
+            || sent_at.is_none_or(|at| now >= at + limits::QUIET_BEAT_INTERVAL)
+    }
+
+    /// Records a pulse, or a heartbeat that promises pulses.
+    pub(super) fn pulsed(&mut self, now: Time) {
+        if self.by_heartbeats.is_none() {
+            self.quiet.pulsed_at = Some(now.before(self.round_trip.floor()));
+        }
+    }
+
+    /// Returns the time up to which pulses stand in for answers.
+    pub(super) fn pulsed_until(&self) -> Option<Time> {
+        Some(self.quiet.pulsed_at?.min(self.quiet.answered_at))
+    }
+
+    /// Returns the time up to which a quiet link explains the peer's silence.
+    pub(super) fn owed_nothing_until(&self) -> Time {
+        match self.their_pace() {
+            Pace::Pulsing => self.pulsed_until().unwrap_or_default(),
+            Pace::Full | Pace::Quiet => self.quiet.answered_at,
+        }
+    }
+
+    fn their_pace(&self) -> Pace {
+        self.reported.as_ref().map_or(Pace::Full, |it| it.pace)
+    }
+}
