@@ -37,6 +37,7 @@ use std::{
     time::Duration,
 };
 
+pub use self::audit::InCopy;
 use tokio::{
     sync::{RwLock, watch},
     task::{JoinSet, spawn_blocking},
@@ -104,6 +105,8 @@ pub struct Options {
     pub way: Way,
     /// Whether the cluster itself is checked too.
     pub audit: bool,
+    /// What the audit lets happen during a copy of a replica.
+    pub in_copy: Option<InCopy>,
     /// The load lasts until each nemesis has injected this many faults.
     pub faults_min: u64,
     /// The nemeses that inject faults. They run concurrently.

@@ -240,7 +240,10 @@ impl<'a> Pump<'a> {
         let content = match self.source.try_read_buf(&mut self.buffer) {
             Ok(0) if self.source_broken.load(Ordering::Relaxed) => Content::Reset,
             Ok(0) => Content::Closed,
-            Ok(_) => Content::Bytes(self.buffer.split().freeze()),
+            Ok(bytes) => {
+                self.link.count(bytes);
+                Content::Bytes(self.buffer.split().freeze())
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Err(_) => Content::Reset,
         };

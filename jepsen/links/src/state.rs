@@ -1,6 +1,9 @@
 //! The fault and the bandwidth accounting of one direction of a link. All connections of the link share them.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
@@ -17,6 +20,7 @@ pub struct LinkState {
     fault: watch::Sender<LinkFault>,
     /// Under a bandwidth limit, the time at which all reserved bytes have been sent.
     passed: Mutex<Instant>,
+    carried_bytes: AtomicU64,
 }
 
 impl Default for LinkState {
@@ -31,6 +35,7 @@ impl LinkState {
         Self {
             fault: watch::Sender::new(fault),
             passed: Mutex::new(Instant::now()),
+            carried_bytes: AtomicU64::new(0),
         }
     }
 
@@ -47,6 +52,16 @@ impl LinkState {
     /// Subscribes to the current fault and its changes.
     pub fn watch(&self) -> watch::Receiver<LinkFault> {
         self.fault.subscribe()
+    }
+
+    /// Returns the bytes that have entered this direction. Some may have been lost with their connection.
+    pub fn carried_bytes(&self) -> u64 {
+        self.carried_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count(&self, bytes: usize) {
+        self.carried_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Reserves bandwidth for `bytes`, after the earlier reservations of all connections. Returns the time at which

@@ -19,6 +19,7 @@ mod go_client;
 mod healing;
 mod keyspaces;
 mod kubernetes;
+mod large;
 mod neighbours;
 mod no_op;
 mod report;
@@ -69,6 +70,8 @@ enum Command {
     Fill(fill::Options),
     /// Measure Holdfast's disk use after overwrites and a compaction, and its restart after kill -9
     Overwrites(fill::OverwriteOptions),
+    /// Measure copies, restarts, failovers and backups of a large store, at several sizes
+    Large(large::Options),
     /// Measure the latency of both servers across distant zones
     Zones(zones::Options),
     /// Measure what hundreds of keyspaces cost Holdfast
@@ -98,7 +101,7 @@ impl Command {
             Command::Speed(options) => options.client_threads.get(),
             Command::NoOp { .. } => 1,
             // The workers run the proxies between the nodes.
-            Command::Zones(_) | Command::Healing(_) | Command::Faults(_) => 2,
+            Command::Zones(_) | Command::Healing(_) | Command::Faults(_) | Command::Large(_) => 2,
             _ => return Ok(Builder::new_current_thread().enable_all().build()?),
         };
         Ok(Builder::new_multi_thread()
@@ -146,6 +149,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Scale(options) => scale::run(&options).await.map(|()| true),
             Command::Fill(options) => fill::compare(&options).await.map(|()| true),
             Command::Overwrites(options) => fill::overwrite(&options).await.map(|()| true),
+            Command::Large(options) => large::run(&options).await,
             Command::Zones(options) => zones::run(&options).await.map(|()| true),
             Command::Keyspaces(options) => keyspaces::run(&options).await.map(|()| true),
             Command::Neighbours(options) => neighbours::run(&options).await,

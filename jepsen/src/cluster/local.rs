@@ -328,6 +328,13 @@ impl LocalCluster {
         }
     }
 
+    /// Returns the bytes that the other nodes have sent to a node.
+    pub fn bytes_sent_to(&self, node: NodeId) -> u64 {
+        let others = self.machine.nodes.iter().filter(|other| other.id != node);
+        let links = others.map(|other| self.links.state(End::Node(other.id), End::Node(node)));
+        links.map(|link| link.carried_bytes()).sum()
+    }
+
     /// Returns the nodes that exited without being killed or stopped by the harness, with their exit status.
     pub fn ended_by_themselves(&self) -> Vec<(NodeId, ExitStatus)> {
         self.machine.ended_by_themselves()

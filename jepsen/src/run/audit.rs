@@ -7,9 +7,11 @@
 //! | `memory` | No process of a node has passed its memory limit, although clients read large answers slowly |
 //! | `zones` | Placement has not weakened the cluster, and each zone that `what-if` calls expendable can be lost |
 //! | `files` | The number and size of the files follow the data, and no undamaged data was set aside |
+//! | `copy` | With `--in-copy`, a disturbed copy of a replica ends under writes, and has the leader's hash |
 //!
-//! The last two kill nodes and delete the keys of the load. So they run after everything else.
+//! The last three kill nodes and delete the keys of the load. So they run after everything else.
 
+mod copy;
 mod files;
 pub(super) mod memory;
 mod zones;
@@ -20,6 +22,7 @@ use holdfast_client::{Client, DEFAULT_KEYSPACE, Error, proto::v1::KeyspaceSettin
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+pub use self::copy::InCopy;
 use super::{Options, RECOVERY_PATIENCE, entrances::Entrances, keyspaces::operator};
 use crate::{
     checker::{Anomaly, Finding},
@@ -71,12 +74,16 @@ pub(super) async fn finish(
         unused.push(DEFAULT_KEYSPACE);
     }
     let slow_answers = memory::complete(&operator, cluster, members, slow_answers).await?;
-    Ok(vec![
+    let mut findings = vec![
         other_keyspaces(&operator, &unused).await?,
         files::check(options, cluster, members, &used).await?,
         zones::check(cluster, members).await?,
-        memory::check(cluster, &slow_answers),
-    ])
+    ];
+    if let Some(event) = options.in_copy {
+        findings.push(copy::check(event, cluster, members).await);
+    }
+    findings.push(memory::check(cluster, &slow_answers));
+    Ok(findings)
 }
 
 async fn certificates(ports: &[&str]) -> Result<Option<Finding>, Error> {

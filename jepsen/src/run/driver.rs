@@ -170,6 +170,7 @@ async fn observe(
         names_by_host: !is_existing,
         way: scenario.way,
         audit: scenario.audit,
+        in_copy: scenario.in_copy,
         faults_min: scenario.faults_min,
         settings: Settings {
             workload: scenario.workload,

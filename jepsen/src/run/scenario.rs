@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
-use super::{entrances::Way, regions::args::Regions};
+use super::{InCopy, entrances::Way, regions::args::Regions};
 use crate::{
     cluster::{local::SetUp, target::Target},
     evidence::expected::Expected,
@@ -172,6 +172,10 @@ pub struct Scenario {
     /// says so, and that a connected quorum fails no call while a fault lasts. Holdfast only
     #[arg(long, conflicts_with_all = ["exec", "incident"])]
     pub audit: bool,
+    /// In the audit, make a follower need a copy of a keyspace, with this event during the copy. The nodes need
+    /// a short log, such as --server-arg=--log-entries-max=20
+    #[arg(long, value_enum, value_name = "EVENT", requires = "audit")]
+    pub in_copy: Option<InCopy>,
     /// Extra conditions for a pass, separated by commas.
     ///
     /// `steady`: no election happens unless a fault hits the leader.
@@ -367,6 +371,9 @@ impl Scenario {
         }
         if self.expected != Expected::default() {
             flag("expected", self.expected.to_string());
+        }
+        if let Some(event) = self.in_copy.and_then(|it| it.to_possible_value()) {
+            flag("in-copy", event.get_name().to_owned());
         }
         if self.faults_min > 0 {
             flag("faults-min", self.faults_min.to_string());

@@ -16,7 +16,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
 use self::{
-    choices::{DISK_IMAGES, UPGRADED},
+    choices::{COPY_TO_TIGHT_DISK, DISK_IMAGES, UPGRADED},
     draw::{BLOCK_SEEDS, Drawn, Pair},
 };
 use super::{discard_data, elsewhere, row};
@@ -109,13 +109,11 @@ impl Mixed {
 
     /// Returns the values that cannot run here, and says why.
     fn impossible(&self) -> Vec<&'static str> {
+        let has_images = disk_image::are_possible();
         let needs = [
             (UPGRADED, "--old-bin", self.args.old_bin.is_some()),
-            (
-                DISK_IMAGES,
-                "root and loop devices",
-                disk_image::are_possible(),
-            ),
+            (DISK_IMAGES, "root and loop devices", has_images),
+            (COPY_TO_TIGHT_DISK, "root and loop devices", has_images),
         ];
         let mut impossible = Vec::new();
         for (value, need, _) in needs.into_iter().filter(|(.., is_met)| !is_met) {

@@ -5,10 +5,12 @@
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod command_line;
+mod costs;
 mod cut_home;
 mod degraded;
 mod effects;
 mod evidence;
+mod in_copy;
 mod interruption;
 mod judgements;
 mod local_cluster;

@@ -121,6 +121,7 @@ mod tests {
             promise: Default::default(),
             faults_min: 0,
             audit: false,
+            in_copy: None,
             nemeses: Vec::new(),
             incident: None,
             time: Duration::ZERO,

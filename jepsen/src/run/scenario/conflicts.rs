@@ -2,7 +2,7 @@
 
 use super::{ClusterKind, Scenario};
 use crate::{
-    cluster::target::Target, nemesis::incident::InCut, program::fault::Fault,
+    cluster::target::Target, nemesis::incident::InCut, program::fault::Fault, run::InCopy,
     run::entrances::Through, workload::Workload,
 };
 
@@ -62,6 +62,10 @@ impl Scenario {
             (
                 cut == Some(InCut::Backup) && !self.backup,
                 "--cut-home backup needs --backup",
+            ),
+            (
+                self.in_copy == Some(InCopy::TightDisk) && !self.set_up.disk_images,
+                "--in-copy tight-disk needs --disk-images",
             ),
             (
                 self.shape.long_ranges && !has_registers,

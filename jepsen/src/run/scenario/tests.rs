@@ -51,6 +51,7 @@ fn the_printed_command_is_the_same_run() {
         },
         faults_min: 3,
         audit: true,
+        in_copy: Some(InCopy::BrokenLink),
         roles: true,
         log_mib_max: Some(33),
         needs_snapshot: true,
@@ -64,6 +65,7 @@ fn the_printed_command_is_the_same_run() {
         .unwrap()
         .scenario;
     assert_eq!(again.seed, Some(42));
+    assert_eq!(again.in_copy, Some(InCopy::BrokenLink));
     assert!(again.backup && again.audit && again.faults_min == 3);
     assert_eq!(
         (&again.set_up, again.shape, again.way),

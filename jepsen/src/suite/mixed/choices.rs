@@ -14,9 +14,10 @@ pub(super) struct Choice {
 pub(super) const ALWAYS: &str =
     "--audit --beside=election --faults-min=1 --blast-radius=all -- --worker-threads=2";
 
-/// The value that needs `--old-bin`, and the one that needs root. Without that, the first value of its choice runs.
+/// The value that needs `--old-bin`, and those that need root. Without that, the first value of its choice runs.
 pub(super) const UPGRADED: &str = "upgraded";
 pub(super) const DISK_IMAGES: &str = "disk-images";
+pub(super) const COPY_TO_TIGHT_DISK: &str = "copy-to-tight-disk";
 
 #[rustfmt::skip]
 pub(super) const CHOICES: &[Choice] = &[
@@ -200,6 +201,12 @@ pub(super) const DEPENDENT_CHOICES: &[Choice] = &[
         ("stale-refuse", "--stale-rights=refuse"),
         ("stale-serve", "--stale-rights=serve"),
     ] },
+    Choice { name: "copy", values: &[
+        ("no-copy", ""),
+        ("copy-under-writes", "--in-copy=writes"),
+        (COPY_TO_TIGHT_DISK, "--in-copy=tight-disk"),
+        ("copy-over-broken-link", "--in-copy=broken-link"),
+    ] },
 ];
 
 /// Values that no run has together. A name with `*` stands for all that begin alike.
@@ -242,6 +249,8 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     &["stale-*", "no-users"],
     &["cut-home-revocation", "no-users"],
     &["user-certificates", "plain"],
+    &["copy-*", "default-log"],
+    &[COPY_TO_TIGHT_DISK, "directories"],
     // Lists are not padded.
     &["append", "mixed-values"],
     // The checker of watches must know when a compaction ran.
