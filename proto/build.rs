@@ -72,6 +72,11 @@ fn rpc_enum(methods: &[[&str; 3]]) -> String {
         all += &format!("Self::{name},\n");
         paths += &format!("Self::{name} => {path:?},\n");
         by_path += &format!("{path:?} => Some(Self::{name}),\n");
+        // Older tools know only this version of reflection. Its messages are the same.
+        if *package == "grpc.reflection.v1" {
+            let older = path.replace(".v1.", ".v1alpha.");
+            by_path += &format!("{older:?} => Some(Self::{name}),\n");
+        }
     }
     format!(
         "/// A gRPC method of the client port. Later versions add variants.

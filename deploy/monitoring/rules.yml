@@ -89,6 +89,8 @@ groups:
           (
             min by (job, keyspace) (holdfast_backup_is_healthy) == 0
             unless max by (job, keyspace) (holdfast_backup_is_behind) == 1
+            or min by (job, keyspace) (holdfast_backup_is_healthy)
+            and on (job) count by (job) (group by (job, mark) (holdfast_backup_archive_info)) > 1
           )
           * on (job, keyspace) group_left (owner) holdfast:keyspace_owner
         for: 5m

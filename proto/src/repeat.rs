@@ -162,6 +162,7 @@ impl Rpc {
             | MembershipListEvents
             | MonitorWatchPeers
             | MonitorActivity
+            | MonitorFindings
             | MonitorBudgets
             | MonitorListDrills
             | MonitorSizes

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod cert;
 pub mod cluster;
 pub mod debug;
+mod findings;
 pub mod keyspace;
 pub mod kv;
 pub mod lease;

@@ -116,6 +116,20 @@ pub fn table<H: Into<comfy_table::Row>>(head: H) -> Table {
     table
 }
 
+/// Escapes control characters, so that what users wrote cannot erase rows or change the terminal. A table lays out
+/// line ends by itself.
+fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if letter.is_control() && letter != '\n' {
+            shown.extend(letter.escape_default());
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
+}
+
 /// Builds a table that is no wider than the terminal.
 fn fitted(head: &[&str], rows: impl IntoIterator<Item = impl Into<Vec<String>>>) -> Table {
     let mut table = table(head);
@@ -123,7 +137,7 @@ fn fitted(head: &[&str], rows: impl IntoIterator<Item = impl Into<Vec<String>>>)
         table.set_width(COLUMNS);
     }
     for row in rows {
-        table.add_row(row.into());
+        table.add_row(row.into().iter().map(|cell| printable(cell)));
     }
     table
 }
@@ -159,8 +173,8 @@ pub fn key_table(kvs: &[KeyValue], encoding: Encoding) -> Table {
     let mut table = table(["key", "value", "created", "modified", "version", "lease"]);
     for kv in kvs {
         table.add_row([
-            encoding.show(&kv.key),
-            encoding.show(&kv.value),
+            printable(&encoding.show(&kv.key)),
+            printable(&encoding.show(&kv.value)),
             kv.create_revision.to_string(),
             kv.mod_revision.to_string(),
             kv.version.to_string(),
@@ -221,6 +235,20 @@ pub fn micros(us: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_table_shows_control_characters_as_text() {
+        let kv = KeyValue {
+            key: "Grüße\x1b[8m".into(),
+            value: "\rdone\u{9b}".into(),
+            ..KeyValue::default()
+        };
+        let shown = key_table(&[kv], Encoding::Text)
+            .set_width(COLUMNS)
+            .to_string();
+        assert!(shown.contains(r"Grüße\u{1b}[8m"), "{shown}");
+        assert!(!shown.replace('\n', "").contains(char::is_control));
+    }
 
     #[test]
     fn a_key_in_json() {

@@ -1,4 +1,4 @@
-//! Runs Holdfast beside etcd. `check`, `auth` and `runbooks` compare their answers, and the other commands measure.
+//! Runs Holdfast beside etcd. `check`, `auth`, `runbooks` and `take-overs` compare their answers. The other commands measure.
 //!
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
 //! It does not link the server's logic, so it sees only what a client sees.
@@ -54,6 +54,8 @@ enum Command {
     Auth(auth::Options),
     /// Play random runbooks with etcd's flags and tools on both servers, and compare the keys
     Runbooks(runbooks::Options),
+    /// Give etcd a random history, start Holdfast on its directories, and disturb one founder
+    TakeOvers(runbooks::take_overs::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
     /// Measure puts and gets on both servers through a stock client library
@@ -117,7 +119,12 @@ struct Programs {
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     etcd: PathBuf,
     /// The Holdfast program. Name an etcd here to compare etcd with itself
-    #[arg(long, value_name = "PATH", default_value = "target/release/holdfast")]
+    #[arg(
+        long,
+        alias = "bin",
+        value_name = "PATH",
+        default_value = "target/release/holdfast"
+    )]
     holdfast: PathBuf,
 }
 
@@ -139,6 +146,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Check(options) => check::run(&options).await,
             Command::Auth(options) => auth::run(&options).await,
             Command::Runbooks(options) => runbooks::run(&options).await,
+            Command::TakeOvers(options) => runbooks::take_overs::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),

@@ -12,6 +12,7 @@
 mod operator;
 mod plan;
 mod site;
+pub mod take_overs;
 mod verdict;
 
 use std::{

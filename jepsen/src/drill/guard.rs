@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use holdfast_client::proto::v1::{Keyspace, NodeHealth};
+use holdfast_client::proto::v1::Keyspace;
+use holdfast_health::{Facts, Kind, describe, judge};
 
 use super::{
     fleet::{Fleet, names},
@@ -19,6 +20,8 @@ pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<
         .keyspaces()
         .await
         .context("the cluster is not steady")?;
+    // The copies of a restore take no writes.
+    all.retain(|it| !it.is_kept() && !it.is_staged);
     for name in &plan.keyspaces {
         if !all.iter().any(|it| it.name == *name.get_ref()) {
             return Err(plan.refuse(name, format!("there is no keyspace {:?}", name.get_ref())));
@@ -31,21 +34,31 @@ pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<
     Ok(all)
 }
 
-/// Returns the reason if the cluster is not steady: a node is not healthy, or a keyspace is at risk.
+/// Returns the reason if the cluster is not steady: a node or a keyspace has no failure to spare.
 pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
-    let overview = match fleet.client.placement_overview().await {
-        Ok(overview) => overview,
-        Err(error) => return Some(error.to_string()),
+    use Kind::{
+        DiskFull, KeyspaceAtRisk, KeyspaceDown, NodeDown, NodeStaysOut, ReplicaDiffers, Unknown,
     };
-    if let Some(node) = overview
-        .nodes
-        .iter()
-        .find(|it| it.health() != NodeHealth::Healthy)
-    {
-        return Some(format!("member {} is not healthy", node.id));
-    }
-    let mut keyspaces = overview.keyspaces.iter();
-    keyspaces.find_map(|it| Some(format!("keyspace {}: {}", it.name, it.risks.first()?)))
+    let (overview, activity) =
+        tokio::join!(fleet.client.placement_overview(), fleet.client.activity());
+    let overview = overview.map_err(|error| error.to_string());
+    let activity = activity.map_err(|error| error.to_string());
+    let findings = judge(Facts {
+        overview: overview.as_ref().map_err(String::as_str),
+        activity: activity.as_ref().map_err(String::as_str),
+        budgets: &[],
+    });
+    let stoppers = [
+        NodeDown,
+        NodeStaysOut,
+        DiskFull,
+        KeyspaceDown,
+        KeyspaceAtRisk,
+        ReplicaDiffers,
+        Unknown,
+    ];
+    let first = |kind: Kind| findings.iter().find(|it| kind.is(it));
+    stoppers.into_iter().find_map(first).map(describe)
 }
 
 /// Fails if any error budget is spent. All keyspaces count, because a fault affects every keyspace on its nodes.

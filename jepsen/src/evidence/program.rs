@@ -238,6 +238,11 @@ impl ProgramRun {
             );
         }
         let summary = match anomalies.len() {
+            0 => format!(
+                "looked for {}, and saw none. These patterns miss most mistakes: let the program check its own invariant, \
+                 and exit with an error",
+                HAZARD_NAMES.join(", ")
+            ),
             1 => "unsafe behaviour was seen once".to_owned(),
             count => format!("unsafe behaviour was seen {count} times"),
         };

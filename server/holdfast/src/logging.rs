@@ -1,4 +1,4 @@
-//! The log of the process: `tracing` events on standard error.
+//! The log of the process: `tracing` events on standard error, or where `log.outputs` says.
 //!
 //! Logging never blocks consensus. A thread that logs formats a line and puts it into a bounded queue. A separate
 //! thread writes the lines. If standard error is full, closed or not read, only log lines are lost:
@@ -16,14 +16,12 @@
 //! - A panic of any thread is logged.
 //! - When the process ends, it waits up to [`limits::LOG_FLUSH_MAX`] for the queued lines to be written.
 //!
-//! The log never uses standard output, so that a pipe gets only the output of a command.
+//! By default the log does not use standard output, so that a pipe gets only the output of a command.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     cell::RefCell,
-    fs::File,
-    io::{self, IsTerminal, Write},
-    os::fd::AsFd,
+    io::{self, Write},
     sync::{Arc, OnceLock, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -39,9 +37,11 @@ use holdfast_server::{
     limits,
 };
 
-use self::{limited::Limited, repeats::Summary};
+use self::{etcd_format::EtcdFormat, limited::Limited, outputs::Outputs, repeats::Summary};
 
+mod etcd_format;
 mod limited;
+mod outputs;
 mod repeats;
 
 /// The time between two checks for summaries of suppressed lines.
@@ -119,7 +119,7 @@ pub enum LogError {
     /// The filter in `log.level` is invalid.
     #[error("log.level: {0}")]
     Level(#[from] ParseError),
-    /// Standard error cannot be duplicated, or the log thread cannot be started.
+    /// An output cannot be opened, or the log thread cannot be started.
     #[error("cannot start logging: {0}")]
     Io(#[from] io::Error),
     /// The process already has a `tracing` subscriber.
@@ -127,13 +127,12 @@ pub enum LogError {
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
 
-/// Sends all events of this process, and its panics, to standard error, as the configuration says.
+/// Sends all events of this process, and its panics, to the log, as the configuration says.
 ///
 /// Called once, before the first event. A second call changes nothing and returns an error.
 pub fn init(config: &LogConfig) -> Result<(), LogError> {
     let filter = filter(&config.level)?;
-    // The log thread may block in a write forever. So it gets its own descriptor, and never holds the lock of `Stderr`.
-    let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    let out = Outputs::open(&config.outputs)?;
     let queue = Arc::new(LineQueue::new(Bounds {
         bytes_max: limits::LOG_QUEUE_OUTPUT_BYTES_MAX,
         line_bytes_max: limits::LOG_LINE_BYTES_MAX,
@@ -153,7 +152,7 @@ pub fn init(config: &LogConfig) -> Result<(), LogError> {
                 fmt::layer()
                     .with_writer(writer)
                     .log_internal_errors(false)
-                    .with_ansi(io::stderr().is_terminal())
+                    .with_ansi(out.are_terminals())
                     .with_target(false),
             )
             .try_init()?,
@@ -164,6 +163,14 @@ pub fn init(config: &LogConfig) -> Result<(), LogError> {
                     .log_internal_errors(false)
                     .json()
                     .flatten_event(true),
+            )
+            .try_init()?,
+        LogFormat::Etcd => registry
+            .with(
+                fmt::layer()
+                    .with_writer(writer)
+                    .log_internal_errors(false)
+                    .event_format(EtcdFormat),
             )
             .try_init()?,
     }

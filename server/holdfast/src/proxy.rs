@@ -31,6 +31,9 @@ pub struct ProxyArgs {
     /// Prefer the nodes of this zone [default: the nearest nodes]
     #[arg(long, env = "HOLDFAST_ZONE", value_name = "ZONE")]
     zone: Option<String>,
+    /// The keyspace of each call that selects none
+    #[arg(long, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
+    keyspace: Option<String>,
     /// Domains whose subdomains select a keyspace, as on a node
     #[arg(
         long,
@@ -129,6 +132,12 @@ pub async fn run(args: ProxyArgs) -> anyhow::Result<()> {
         endpoints: args.endpoints,
         nodes_tls: files(args.cert, args.key, args.cacert),
         zone: args.zone,
+        keyspace: args
+            .keyspace
+            .filter(|name| !name.is_empty())
+            .map(TryInto::try_into)
+            .transpose()
+            .map_err(|_| anyhow::anyhow!("--keyspace is not the name of a keyspace"))?,
         keyspace_domains: args.keyspace_domains,
     })?;
     let stopped = async move {

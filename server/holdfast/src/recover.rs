@@ -39,7 +39,7 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
     #[cfg(feature = "planted-bugs")]
     holdfast_server::planted::plant(&std::env::vars().collect())?;
     let progress = |dir: &PathBuf| _ = writeln!(std::io::stderr(), "reading {}", dir.display());
-    let plan = Plan::make(&args.data_dir, Absent::MayReturn, progress).await?;
+    let plan = Plan::make(&args.data_dir, Absent::MayReturn, None, progress).await?;
     // An operator who cannot see the plan must not confirm it.
     describe(&plan).context("cannot print the plan")?;
     if args.dry_run {
@@ -83,7 +83,7 @@ pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
         return Ok(());
     }
     // After a refusal, the next start must look for a quorum again.
-    let plan = plan_alone(&config.node.data_dir)
+    let plan = plan_alone(&config.node.data_dir, config.cluster.revision_bump)
         .await
         .inspect_err(|_| marker.remove());
     let plan = plan.context("--force-new-cluster has changed nothing")?;
@@ -109,8 +109,9 @@ pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn plan_alone(dir: &Path) -> anyhow::Result<Plan> {
-    let plan = Plan::make(&[dir.to_owned()], Absent::AreRemoved, |_| {}).await?;
+async fn plan_alone(dir: &Path, revision_bump: u32) -> anyhow::Result<Plan> {
+    let bump = Some(i64::from(revision_bump)).filter(|it| *it > 0);
+    let plan = Plan::make(&[dir.to_owned()], Absent::AreRemoved, bump, |_| {}).await?;
     if !plan.damage.is_empty() {
         let damage = plan.damage.join("; ");
         bail!("{damage}. Use another member, or accept the loss with `holdfast recover`");

@@ -21,7 +21,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// It verifies the identity files, every record of the log and every file of the state store, and changes nothing.
 /// It prints the revision and a hash of each keyspace. Equal replicas have the same hash at the same applied index.
 ///
-/// The exit code is 4 if a file is damaged or a replica is quarantined.
+/// The exit code is 4 if a file is damaged, or a replica is quarantined or lacks its state.
 #[derive(Debug, clap::Args)]
 pub struct VerifyArgs {
     /// The data directory of the node
@@ -50,6 +50,13 @@ pub struct AlterKeyArgs {
 #[derive(Debug, thiserror::Error)]
 #[error("the replica of {0:?} is quarantined, and the node will rebuild it when it starts: {1}")]
 struct Quarantined(String, String);
+
+/// The error for a keyspace whose state does not reach the start of its log.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the state of {0:?} is missing or too old, and the log has dropped its entries up to {1}; only a peer or a backup has them"
+)]
+struct StateMissing(String, u64);
 
 /// Verifies a data directory. The result goes to standard output, progress to standard error.
 pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
@@ -93,6 +100,17 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
             return Err(Quarantined(name(replica), reason.clone()).into());
         }
     }
+    for (group, name) in &node.keyspaces {
+        let applied = replicas
+            .iter()
+            .find(|it| it.group == *group)
+            .map(|it| it.applied_index);
+        if let Some(&purged) = log.purged.get(group)
+            && applied < Some(purged)
+        {
+            return Err(StateMissing(name.clone(), purged).into());
+        }
+    }
     let _ = writeln!(std::io::stdout(), "No damage found in {}", dir.display());
     Ok(())
 }
@@ -112,7 +130,8 @@ pub async fn alter_key(args: AlterKeyArgs) -> anyhow::Result<()> {
 pub fn cause(error: &anyhow::Error) -> Cause {
     let of_files = error.downcast_ref().map(StartError::cause);
     let of_state = error.downcast_ref().map(OfflineError::cause);
-    let of_replica = error.is::<Quarantined>().then_some(Cause::Disk);
+    let of_replica =
+        (error.is::<Quarantined>() || error.is::<StateMissing>()).then_some(Cause::Disk);
     of_files.or(of_state).or(of_replica).unwrap_or(Cause::Other)
 }
 

@@ -49,6 +49,9 @@ pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;
 /// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster. It is
 /// fixed because no round trip to that cluster is known. A later contact shows as a conflict.
 pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
+/// How long a majority of the founders waits for the others in each of its two meetings, under the name `etcd`. A later
+/// founder joins with a new member id.
+pub const LAST_FOUNDERS_WAIT: Duration = Duration::from_secs(3);
 /// Claims that a recovered node has in flight to the address of one lost member. They cover the timeout of a connection.
 /// At the bound: wait.
 pub const CLAIMS_IN_FLIGHT_MAX: usize = 16;

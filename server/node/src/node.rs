@@ -32,7 +32,7 @@ use holdfast_controller::{
 use holdfast_detector::{Detector, Suspicions, Watched};
 use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
 use holdfast_integrity::Integrity;
-use holdfast_keyspace::{Keyspaces, Registry, roster::features};
+use holdfast_keyspace::{Keyspaces, Registry};
 use holdfast_monitor::{Monitor, Sources, traces::Traces};
 use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
@@ -285,7 +285,7 @@ impl Node {
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
         let versions = MemberVersions::new(identity.node_id);
-        versions.allow(features::state_version(&roster));
+        follow_roster::follow_features(&versions, &roster);
         let suspicions = detector.suspicions();
         let reporter = detector.reporter();
         let failover = Failover::new(

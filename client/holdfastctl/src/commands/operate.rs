@@ -27,6 +27,7 @@ mod switch;
 mod upgrade;
 mod waiting;
 
+pub(super) use self::feature::is_unsupported;
 use clap::Subcommand;
 use holdfast_client::Client;
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   one node ─▶ placement, round-trip times and risks ──┐
 //!   every node, at the same time ─▶ its own state,      ├─▶ topology (topology.rs), or endpoints (endpoints.rs)
-//!               its view of its peers ──────────────────┘   or peers (../peers.rs), and an exit code
+//!               its view of its peers ──────────────────┘   or peers (../peers.rs); findings (../findings.rs)
 //! ```
 //!
 //! etcd has no zones and no placement, so only the state of its endpoints is shown.
@@ -18,19 +18,22 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use holdfast_client::{
     Client, Error, ErrorKind,
     proto::{
         etcdserverpb::{HashKvResponse, StatusResponse},
-        v1::{Node, NodeHealth, OverviewResponse},
+        v1::{ActivityResponse, Finding, Node, NodeHealth, OverviewResponse},
     },
 };
+use holdfast_health::{Kind, Verdict};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
 use self::backups::Backups;
 use super::{
     cluster::nodes,
+    findings::{self, Reports},
     operate::Notes,
     peers::{self, Seen},
 };
@@ -85,11 +88,10 @@ pub async fn status(
             None
         }
     };
-    let (rows, mut notes, backups, data_bytes) = tokio::join!(
+    let (rows, mut notes, reports) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
         Notes::ask(client, &dialer, &nodes),
-        Backups::ask(client, placement.is_some()),
-        data_bytes(client, placement.is_some())
+        OptionFuture::from(placement.as_ref().map(|_| Reports::fetch(client))),
     );
     let mut rows = rows?;
     for (id, row) in rows.iter().filter(|(_, row)| row.status.is_ok()) {
@@ -100,15 +102,24 @@ pub async fn status(
             notes.ask_at(client, *id, &row.endpoint).await;
         }
     }
+    let judged = reports.as_ref().zip(placement.as_ref());
+    let mut findings = judged
+        .map(|(reports, it)| reports.judge(Ok(it)))
+        .unwrap_or_default();
+    let activity = reports.and_then(|it| it.activity.ok()).unwrap_or_default();
+    let (backups, data_bytes) = (Backups::of(&activity, &findings), data_bytes(&activity));
+    let mut of_hashes = Vec::new();
     if args.hash {
         add_hashes(client, &mut rows).await;
+        of_hashes = judge_hashes(&nodes, &rows);
+        findings.extend(of_hashes.iter().cloned());
     }
     match (&placement, screen.format) {
         (_, Format::Json) => {
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
             screen.json(
-                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json(), "kept": backups.kept_json(), "restores": backups.restores.json() }),
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json(), "kept": backups.kept_json(), "restores": backups.restores.json(), "findings": findings::json(&findings) }),
             )?;
         }
         _ if args.peers => {
@@ -131,40 +142,68 @@ pub async fn status(
             endpoints::show(&rows, args.hash, screen)?;
         }
     }
-    Ok(code(&rows, placement.as_ref(), &backups, args.check))
+    if screen.format != Format::Json {
+        // Without `--check`, only the findings that no table above has shown are printed.
+        let shown = findings
+            .iter()
+            .filter(|it| !Kind::NodeWarns.is(it) && (args.check || !is_in_tables(it)));
+        findings::lines(shown)
+            .iter()
+            .try_for_each(|line| screen.line(line))?;
+    }
+    let verdict = Verdict::of(if args.check { &findings } else { &of_hashes });
+    Ok(code(&rows, verdict))
 }
 
-/// Fetches the space that all replicas of each node take, by node id. Nodes that do not report it are left out.
-async fn data_bytes(client: &Client, is_holdfast: bool) -> BTreeMap<u64, u64> {
-    if !is_holdfast {
-        return BTreeMap::new();
-    }
-    let nodes = client.activity().await.unwrap_or_default().nodes;
-    let reported = nodes
-        .into_iter()
+fn is_in_tables(finding: &Finding) -> bool {
+    use Kind::{
+        BackupBehind, BackupUnhealthy, KeyspaceAtRisk, KeyspaceDown, NodeDown, RestoreUnfinished,
+        ZoneLost,
+    };
+    let is_any = |kinds: &[Kind]| kinds.iter().any(|kind| kind.is(finding));
+    let is_of_keyspace = finding.node_id == 0 && !finding.keyspace.is_empty();
+    is_any(&[NodeDown, ZoneLost, RestoreUnfinished])
+        || (is_of_keyspace
+            && is_any(&[KeyspaceDown, KeyspaceAtRisk, BackupBehind, BackupUnhealthy]))
+}
+
+/// Returns the space that all replicas of each node take, by node id. Nodes that do not report it are left out.
+fn data_bytes(activity: &ActivityResponse) -> BTreeMap<u64, u64> {
+    let reported = activity
+        .nodes
+        .iter()
         .filter(|it| it.data_bytes + it.free_bytes > 0);
     reported
-        .filter_map(|it| Some((it.member?.id, it.data_bytes)))
+        .filter_map(|it| Some((it.member.as_ref()?.id, it.data_bytes)))
         .collect()
 }
 
 /// Returns the exit code of `status`.
-fn code(
-    rows: &BTreeMap<u64, Row>,
-    placement: Option<&OverviewResponse>,
-    backups: &Backups,
-    check: bool,
-) -> Code {
+fn code(rows: &BTreeMap<u64, Row>, verdict: Verdict) -> Code {
     let reached = rows.values().filter(|row| row.status.is_ok()).count();
-    let at_risk = placement.is_some_and(|seen| seen.keyspaces.iter().any(|k| !k.risks.is_empty()));
-    match reached {
-        0 => Code::Unreachable,
-        _ if check && (at_risk || backups.has_problem() || !backups.restores.is_empty()) => {
-            Code::AtRisk
-        }
-        n if n == rows.len() => Code::Ok,
-        _ => Code::Failed,
+    match verdict {
+        _ if reached == 0 => Code::Unreachable,
+        Verdict::Bad => Code::AtRisk,
+        Verdict::Good if reached == rows.len() => Code::Ok,
+        Verdict::Good | Verdict::Unknown => Code::Failed,
     }
+}
+
+/// Judges the hashes. A member whose address leads to another node has no row.
+fn judge_hashes(nodes: &BTreeMap<u64, Node>, rows: &BTreeMap<u64, Row>) -> Vec<Finding> {
+    let unreached = nodes.values().filter(|node| !rows.contains_key(&node.id));
+    let unreached = unreached.map(|node| {
+        let why = format!(
+            "its client URL {} leads to another node; add its address to --endpoints",
+            node.client_url
+        );
+        (node.id, Err(why))
+    });
+    let asked = rows.iter().filter_map(|(id, row)| {
+        let (_, hash) = row.hash.as_ref()?;
+        Some((*id, hash.clone().map_err(|error| error.to_string())))
+    });
+    holdfast_health::judge_hashes(&Vec::from_iter(asked.chain(unreached)))
 }
 
 /// Runs the futures concurrently and returns their results in order.

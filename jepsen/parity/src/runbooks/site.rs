@@ -224,7 +224,7 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn check_processes(&mut self) -> Result<()> {
+    pub fn check_processes(&mut self) -> Result<()> {
         for (member, process) in &mut self.running {
             if let Some(status) = process.try_wait()? {
                 let log = fs::read_to_string(self.directory.path().join(format!("m{member}.log")))?;

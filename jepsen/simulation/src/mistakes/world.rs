@@ -252,7 +252,12 @@ impl World {
             self.check_founding(process)?;
         }
         let own = &process.own;
-        let roster = first_roster(roster, own.founding_id, own.incarnation, &answers);
+        let roster = first_roster(
+            roster,
+            own.founding_id,
+            (own.node_id, own.incarnation),
+            &answers,
+        );
         process.set_roster(Rc::new(roster));
         process.stage.replace(Stage::Opening);
         Ok(())

@@ -132,7 +132,8 @@ fn gap_after(facts: &[Seen], writes: &Writes<'_>, broken: &Seen, watch: &Watch) 
     ];
     let explanation = format!(
         "The program resumed its watch of {} with a gap, and never saw the change of {}. Resume after the last revision \
-         that you got. After a compaction, read the keys again, and watch from the revision of that read.",
+         that you got. After a compaction, read the keys again, and watch from the revision of that read. If the \
+         program forgot all that it knew of these keys, which looks the same, use --accept-unsafe watch-gap:PREFIX.",
         watch.keys, change.keys
     );
     Some(hazard("watch-gap", &change.keys, explanation, evidence))

@@ -9,6 +9,7 @@ use holdfast_proto::{
     registry::{PolicyRecord, RoleRecord, UserRecord},
     v1::{Right, RightKind},
 };
+use prost::Message;
 
 use crate::{ROOT, Refusal, limits};
 
@@ -143,6 +144,39 @@ fn search(rights: &[Right], right: &Right) -> Result<usize, usize> {
 }
 
 impl Change {
+    /// Applies changes in their order, within the limit on the size of the record. An error names the refused change.
+    pub fn apply_all<'a>(
+        changes: &'a [Self],
+        record: &mut PolicyRecord,
+    ) -> Result<(), (&'a Self, Refusal)> {
+        let revision = record.revision;
+        for change in changes {
+            change.apply(record).map_err(|why| (change, why))?;
+        }
+        // Only additions are limited, because revoking a permission must always work.
+        match changes.iter().rfind(|it| it.adds()) {
+            Some(last)
+                if record.revision > revision
+                    && record.encoded_len() > limits::POLICY_BYTES_MAX =>
+            {
+                Err((last, Refusal::PolicyTooLarge))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn adds(&self) -> bool {
+        match self {
+            Self::AddUser { .. }
+            | Self::AddRole { .. }
+            | Self::GrantRole { .. }
+            | Self::GrantPermission { .. }
+            | Self::GrantRight { .. } => true,
+            Self::SetDefaultKeyspace { keyspace, .. } => !keyspace.is_empty(),
+            _ => false,
+        }
+    }
+
     /// Applies this change to a record. If it is refused, the record must not be stored.
     pub fn apply(&self, record: &mut PolicyRecord) -> Result<(), Refusal> {
         if record.secret.is_empty() {
@@ -268,15 +302,14 @@ impl Change {
                     keyspace: keyspace.clone(),
                     perm: Some(permission.clone()),
                 };
-                match permissions
-                    .iter()
-                    .position(|held| place(held) == place(&granted))
-                {
-                    Some(at) => permissions[at] = granted,
-                    None => permissions.push(granted),
-                }
                 // Permissions with the same key stay in the order in which they were granted, as in etcd.
-                permissions.sort_by(|a, b| (place(a).0, place(a).1).cmp(&(place(b).0, place(b).1)));
+                let start = (keyspace.as_str(), &key[..]);
+                let first = permissions.partition_point(|it| (place(it).0, place(it).1) < start);
+                let after = permissions.partition_point(|it| (place(it).0, place(it).1) <= start);
+                match (first..after).find(|at| place(&permissions[*at]) == place(&granted)) {
+                    Some(at) => permissions[at] = granted,
+                    None => permissions.insert(after, granted),
+                }
             }
             Self::RevokePermission {
                 role,

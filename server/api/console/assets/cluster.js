@@ -14,7 +14,6 @@ import { count, duration, size } from "./format.js";
 const RECONNECT_PAUSE_MS = 250;
 /** @type {Pace} */
 const PLACEMENT_PACE = { calmMs: 4000, busyMs: 250, busyForMs: 3000 };
-const BUDGETS_PAUSE_MS = 10_000;
 /** A replica counts as current with this lag, because under load some entries are always on their way. */
 const ENTRIES_IN_FLIGHT = 10;
 
@@ -26,6 +25,25 @@ const STATES = {
   PEER_STATE_GONE: ["bad", "process gone"],
 };
 
+/** @param {Message} finding @returns {import("./dom.js").Tone} */
+export function toneOf({ severity }) {
+  return severity === "SEVERITY_CRITICAL" ? "bad" : "warn";
+}
+
+/** Asks a node to judge the cluster. A verdict that does not arrive is a finding too. @returns {Promise<Message[]>} */
+export async function fetchFindings() {
+  try {
+    return (await report("findings")).findings ?? [];
+  } catch {
+    return [{ kind: "Unknown", severity: "SEVERITY_UNKNOWN", text: "No node has judged the cluster" }];
+  }
+}
+
+/** @param {Message} finding */
+export function describe({ keyspace, node_id, text }) {
+  return [keyspace && `keyspace ${keyspace}`, node_id && `node ${node_id}`, text].filter(Boolean).join(": ");
+}
+
 export class Cluster {
   /** By member id. @type {Map<string, Message>} */
   peers = new Map();
@@ -33,8 +51,10 @@ export class Cluster {
   overview = {};
   /** What to draw again when the state changes. @type {(() => void)[]} */
   views = [];
-  /** The keyspaces that have spent an error budget. @type {Set<string>} */
-  overspent = new Set();
+  /** The most severe come first. @type {Message[]} */
+  findings = [];
+  /** @type {Map<string, Message[]>} */
+  #findingsByKeyspace = new Map();
   #states = "";
   #changedAt = 0;
 
@@ -72,20 +92,12 @@ export class Cluster {
     const draw = () => this.overview.nodes && this.peers.size && members.size && view();
     this.views.push(draw);
     this.repeat(PLACEMENT_PACE, async () => {
-      this.overview = await report("overview");
+      const [overview, findings] = await Promise.all([report("overview"), fetchFindings()]);
+      [this.overview, this.findings] = [overview, findings];
+      this.#findingsByKeyspace = Map.groupBy(findings, (it) => it.keyspace);
       draw();
     });
     return draw;
-  }
-
-  /** Also follows the error budgets. */
-  followBudgets() {
-    this.page.repeat(BUDGETS_PAUSE_MS, async () => {
-      /** The page works without them. @type {Message[]} */
-      const budgets = (await report("budgets").catch(() => null))?.budgets ?? [];
-      this.overspent = new Set(budgets.filter((it) => it.is_spent).map((it) => it.keyspace));
-      this.draw();
-    });
   }
 
   /** @returns {Message[]} */
@@ -127,12 +139,15 @@ export class Cluster {
     return tones.every((tone) => tone === "good") ? ["good", "up"] : ["warn", "degraded"];
   }
 
-  /** The states of the nodes are newer than the leaders and the risks. @param {Message} keyspace @returns {State} */
-  health({ leader, voters = [], risks }) {
-    if (this.lacksQuorum({ voters })) return ["bad", "no quorum"];
-    if (!leader || this.isDown(leader)) return ["bad", "no leader"];
-    if (risks) return ["warn", "at risk"];
-    return voters.some((/** @type {string} */ id) => this.isDown(id)) ? ["warn", "degraded"] : ["good", "healthy"];
+  /** Returns the badge of a keyspace's most severe finding. @param {Message} keyspace @returns {State} */
+  health({ name }) {
+    const worst = this.#findingsByKeyspace.get(name)?.[0];
+    return worst?.severity ? [toneOf(worst), worst.label] : ["good", "healthy"];
+  }
+
+  /** Returns the findings of a keyspace that leave it healthy. @param {Message} keyspace @returns {Message[]} */
+  notices({ name }) {
+    return (this.#findingsByKeyspace.get(name) ?? []).filter((it) => !it.severity);
   }
 
   /** @param {Message} keyspace */

@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 use holdfast_proto::framing::{PREFIX_BYTES, framed};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
+use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
 use tonic::{Status, body::Body};
 
@@ -210,8 +211,21 @@ pub(super) fn to_frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<By
         return Err(Status::invalid_argument(why));
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut json = serde_json::Deserializer::from_slice(json);
-    let message = DynamicMessage::deserialize_with_options(descriptor.clone(), &mut json, &options);
+    let reader = || serde_json::Deserializer::from_slice(json);
+    let message =
+        DynamicMessage::deserialize_with_options(descriptor.clone(), &mut reader(), &options);
+    // Few requests have line ends in base64, so only a refused one is searched for them.
+    let message = message.or_else(|error| {
+        let mut value = reader()
+            .into_iter()
+            .next()
+            .and_then(Result::ok)
+            .unwrap_or_default();
+        if !remove_line_ends(descriptor, &mut value) {
+            return Err(error);
+        }
+        DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
+    });
     let message = message.map_err(|error| {
         if error.is_eof() {
             return Status::invalid_argument("unexpected EOF");
@@ -220,6 +234,32 @@ pub(super) fn to_frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<By
         Status::invalid_argument(format!("holdfast: bad JSON request: {why}"))
     })?;
     framed(&message).ok_or_else(|| Status::resource_exhausted("holdfast: the request is too large"))
+}
+
+/// Removes the line ends from base64, which the program `base64` writes and Go ignores. Returns whether there was one.
+fn remove_line_ends(descriptor: &MessageDescriptor, message: &mut Value) -> bool {
+    let mut has_removed = false;
+    for (name, value) in message.as_object_mut().into_iter().flatten() {
+        let field = descriptor.get_field_by_json_name(name);
+        let Some(field) = field.or_else(|| descriptor.get_field_by_name(name)) else {
+            continue;
+        };
+        let values = match value {
+            Value::Array(values) => &mut values[..],
+            one => std::slice::from_mut(one),
+        };
+        for value in values {
+            match (field.kind(), value) {
+                (Kind::Message(inner), value) => has_removed |= remove_line_ends(&inner, value),
+                (Kind::Bytes, Value::String(text)) if text.contains(['\r', '\n']) => {
+                    *text = text.replace(['\r', '\n'], "");
+                    has_removed = true;
+                }
+                _ => {}
+            }
+        }
+    }
+    has_removed
 }
 
 /// Finds the end of a JSON object that arrives in pieces. It scans each byte once, and leaves validation to the parser.

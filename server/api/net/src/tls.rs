@@ -158,6 +158,11 @@ impl NodeTls {
         warnings
     }
 
+    /// Returns why files could not be reloaded. The node goes on with the former ones, and could not start again.
+    pub fn file_problems(&self) -> Vec<String> {
+        self.file_problems.lock().clone()
+    }
+
     /// Reloads changed files, and logs each warning when it appears and then at intervals. It never ends.
     ///
     /// `further` returns an extra warning about certificates, for problems that the files do not show.

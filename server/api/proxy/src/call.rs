@@ -46,6 +46,7 @@ pub(crate) struct Context {
     pub(crate) agent: String,
     pub(crate) address: Address,
     pub(crate) has_tls: bool,
+    pub(crate) usual_keyspace: Option<HeaderValue>,
     pub(crate) keyspace_domains: Vec<String>,
     /// The memory for request bodies, which are kept for retries until their calls end.
     pub(crate) bodies: Budget,
@@ -69,15 +70,17 @@ impl Context {
             .is_some_and(|it| it.contains(&self.agent))
     }
 
-    /// Returns the keyspace that a request names in its metadata, or else in its host name. A node sees only its own host
-    /// name.
+    /// Returns the keyspace that a request names in its metadata, or else in its host name, or else the usual one. A node
+    /// sees only its own host name.
     pub(crate) fn keyspace(&self, head: &Parts) -> Option<HeaderValue> {
         if let Some(name) = head.headers.get(KEYSPACE) {
             return Some(name.clone());
         }
-        let authority = authority(head)?;
-        let name = keyspace_of_host(authority.host(), &self.keyspace_domains)?;
-        HeaderValue::from_str(name).ok()
+        let of_host = authority(head).and_then(|authority| {
+            let name = keyspace_of_host(authority.host(), &self.keyspace_domains)?;
+            HeaderValue::from_str(name).ok()
+        });
+        of_host.or_else(|| self.usual_keyspace.clone())
     }
 }
 

@@ -35,8 +35,6 @@ pub(crate) async fn answer(call: Call) -> Response<Body> {
 fn treatment(path: &str) -> Proxy {
     match Rpc::from_path(path) {
         Some(rpc) => declared(rpc).proxy,
-        // Tools also try older versions of reflection.
-        None if path.starts_with("/grpc.reflection.") => Proxy::Own(Handler::Reflection),
         None => Proxy::Unary,
     }
 }

@@ -62,6 +62,7 @@ impl Server {
             agent,
             address: listener.address.clone(),
             has_tls: tls.clients.is_required(),
+            usual_keyspace: settings.keyspace,
             keyspace_domains: settings.keyspace_domains,
             bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
             metrics: Metrics::new().expect("the names of the metrics are valid"),

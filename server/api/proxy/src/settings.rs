@@ -65,6 +65,8 @@ pub struct Settings {
     pub nodes_tls: Option<Files>,
     /// The zone whose nodes are preferred. `None` prefers the nearest nodes.
     pub zone: Option<String>,
+    /// The keyspace of each call that selects none.
+    pub keyspace: Option<http::HeaderValue>,
     /// Domains whose direct subdomains name keyspaces.
     pub keyspace_domains: Vec<String>,
 }
@@ -143,6 +145,7 @@ mod tests {
                 endpoints: Vec::new(),
                 nodes_tls: Some(files(has_certificate)),
                 zone: None,
+                keyspace: None,
                 keyspace_domains: Vec::new(),
             };
             settings.check().is_ok()

@@ -184,6 +184,8 @@ pub const fn declared(rpc: Rpc) -> Declaration {
             row(Observer,     NONE,    Status, LOCAL,                    Download, Lasting, &["holdfast/report/watch-peers"]),
         Rpc::MonitorActivity =>
             row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/activity"]),
+        Rpc::MonitorFindings =>
+            row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/findings"]),
         Rpc::MonitorBudgets =>
             row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/budgets"]),
         Rpc::MonitorListDrills =>

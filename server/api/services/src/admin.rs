@@ -1,5 +1,6 @@
 //! The gRPC services that etcd does not have: those of `holdfast.v1`, and the standard health service.
 
+pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod health;
 pub(crate) mod keyspaces;

@@ -9,12 +9,13 @@
 //!
 //! - A node with the setting serves no keyspace until its replica of `system` says that the restore is over. So a
 //!   client never sees a store that is empty, partly restored, or without its users.
-//! - A node without the setting waits too, once it sees the record. So only the attempts change the cluster.
+//! - A node without the setting waits too, once its roster or the record tells it. So only the attempts change the cluster.
 //! - The record is replicated, so the restore happens once, although the setting stays.
 //! - An attempt continues the recorded plan of an earlier one. A cluster that cannot restore waits, and says why.
 
 mod own_cluster;
 mod recorder;
+mod rehearsal;
 
 use std::{sync::Arc, time::Instant};
 
@@ -118,14 +119,15 @@ impl FirstRestore {
         }))
     }
 
-    /// Keeps clients away while the cluster waits for its first restore: from now on if this node `asks` for one, and
-    /// otherwise from when it sees the record. The returned future does this node's part, and ends with the restore.
+    /// Keeps clients away while the cluster waits for its first restore: from now on if this node `asks` for one or its
+    /// roster names one, and otherwise from when it sees the record.
+    /// The returned future does this node's part, and ends with the restore.
     pub fn hold_clients(
         asks: Option<Self>,
         context: Arc<ServiceContext>,
     ) -> BoxFuture<'static, ()> {
         let cluster = OwnCluster(context);
-        if asks.is_some() {
+        if asks.is_some() || cluster.0.registry.members.now().begins_with_restore {
             cluster.hold(Some(waiting_text("")));
         }
         Box::pin(async move {
@@ -364,7 +366,16 @@ async fn plan(
         },
         Opened::File(source) => {
             let contents = source.check(|_| {}).await?;
-            let survey = survey::of_file(source, contents, request)?;
+            let mut survey = survey::of_file(source, contents, request)?;
+            // Founders can have different states. Whichever one an attempt has loaded, the next attempt must accept it.
+            for saved in survey
+                .backup
+                .keyspaces
+                .iter_mut()
+                .filter(|_| from.is_empty())
+            {
+                "etcd's directory".clone_into(&mut saved.origin);
+            }
             operation::Origin::File { survey, path: from }
         }
     };

@@ -65,6 +65,8 @@ pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const REPLAY_TXNS_MAX: usize = 2_048;
 /// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
+/// The size of a restored keyspace from which all nodes are asked for their free space. A smaller one fits their reserve.
+pub const RESTORE_SPACE_CHECKED_FROM_BYTES: u64 = 16 << 20;
 /// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
 /// Longest time for a leadership transfer that a client requested. At the bound: the request fails. It covers seven

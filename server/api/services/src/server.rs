@@ -36,7 +36,7 @@ use tonic::{
     service::Routes,
 };
 use tonic_health::pb::health_server;
-use tonic_reflection::pb::v1::server_reflection_server;
+use tonic_reflection::pb::{v1, v1alpha};
 use tower::{Service, ServiceExt, util::MapResponse};
 
 use super::{
@@ -46,15 +46,9 @@ use super::{
 use crate::limits;
 use crate::{
     admin::{
-        backup::BackupsService,
-        health,
-        keyspaces::KeyspacesService,
-        membership::MembershipService,
-        monitor::{self, MonitorService},
-        overview::AdminService,
-        placement::PlacementService,
-        reports::ReportsService,
-        rollouts::RolloutsService,
+        activity, backup::BackupsService, health, keyspaces::KeyspacesService,
+        membership::MembershipService, monitor::MonitorService, overview::AdminService,
+        placement::PlacementService, reports::ReportsService, rollouts::RolloutsService,
         sessions::SessionsService,
     },
     etcd::{
@@ -102,8 +96,21 @@ const CLIENT_SERVICES: Served = &[
     tokens_server::SERVICE_NAME,
     users_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
-    server_reflection_server::SERVICE_NAME,
+    v1::server_reflection_server::SERVICE_NAME,
+    v1alpha::server_reflection_server::SERVICE_NAME,
 ];
+
+/// Describes the services of the client port. The descriptors also have those of the peer port.
+fn reflected() -> tonic_reflection::server::Builder<'static> {
+    let builder = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(v1alpha::FILE_DESCRIPTOR_SET)
+        .include_reflection_service(false);
+    let names = CLIENT_SERVICES.iter();
+    names.fold(builder, |builder, name| builder.with_service_name(*name))
+}
 
 /// Lets clients compress their requests. [`Protocol`] decides whether responses are compressed.
 macro_rules! compressed {
@@ -240,14 +247,13 @@ async fn start_serving(
     let message_max = message_max(&context);
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let reporting = holdfast_host::task::spawn(health::report(reporter, context.clone()));
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()?;
+    let (reflection, older_reflection) = (reflected().build_v1()?, reflected().build_v1alpha()?);
     let complete = |routes: Routes, bytes_max| {
         let health = compressed!(health_service.clone()).max_decoding_message_size(bytes_max);
         let reflection = compressed!(reflection.clone()).max_decoding_message_size(bytes_max);
-        routes.add_service(health).add_service(reflection).prepare()
+        let older = compressed!(older_reflection.clone()).max_decoding_message_size(bytes_max);
+        let routes = routes.add_service(health).add_service(reflection);
+        routes.add_service(older).prepare()
     };
     let kv = Arc::new(KvService::new(context.clone(), context.reads.clone()));
     let all = complete(client_routes(kv.clone(), &context), DEFAULT_MESSAGE_BYTES);
@@ -347,7 +353,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
         .with_forwarded(ForPeers(reports, shared()))
         .with_forwarded(ForPeers(sessions, shared()))
         .with_integrity(context.integrity.clone())
-        .with_activity(move |query| Box::pin(monitor::own_activity(own.clone(), query)))
+        .with_activity(move |query| Box::pin(activity::own_activity(own.clone(), query)))
 }
 
 /// Wraps a service for the peer port. It checks access for forwarded requests, and sends large responses in slices.

@@ -1,7 +1,8 @@
 //! The introduction: a handshake in which a starting node checks with its peers that it has lost no data.
 //!
 //! A founder with a new data directory waits until *every* other founder has answered. Only then does it know that it
-//! has not voted in this cluster before. A joining node needs no such wait, because its member id is new.
+//! has not voted in this cluster before. A joining node needs no such wait, because its member id is new. Under the name
+//! `etcd`, a majority is enough. Its roster then has an incarnation for each absent founder that no directory has.
 //!
 //! A node with a log asks the members whether its data matches their records, and keeps asking those that do not
 //! answer. It reports each result to its standing, which decides whether it votes or stays out.
@@ -17,9 +18,9 @@
 
 mod answer;
 
-use std::{collections::BTreeMap, convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, pin::pin, time::Duration};
 
-use futures_util::{FutureExt, future::try_join_all};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
@@ -55,14 +56,30 @@ pub struct Introduction<'a> {
 }
 
 impl Introduction<'_> {
-    /// Returns the answers of all other founders, once none of them has a record of this node. A founder with a new
-    /// data directory must wait for this before it does anything else.
-    pub async fn before_anything(&self) -> Result<Vec<HelloResponse>, IdentityError> {
+    /// Returns the answers of the other founders, once none of them has a record of this node. A founder with a new
+    /// data directory must wait for this before it does anything else. With `rest_wait`, it waits for the last ones
+    /// only that long after a majority has answered.
+    pub async fn before_anything(
+        &self,
+        rest_wait: Option<Duration>,
+    ) -> Result<Vec<HelloResponse>, IdentityError> {
         let asking = self.asking();
-        let founders = self.gossip.transport.peer_ids().into_iter();
-        tokio::select! {
-            answers = try_join_all(founders.map(|id| asking.until_confirmed(id, false))) => answers,
-            never = asking.remind() => match never {},
+        let others = self.gossip.transport.peer_ids();
+        let asked = others.iter().map(|id| asking.until_confirmed(*id, false));
+        let mut asked = FuturesUnordered::from_iter(asked);
+        let mut reminders = pin!(asking.remind());
+        let mut answers = Vec::new();
+        loop {
+            let is_majority = 2 * (answers.len() + 1) > others.len() + 1;
+            let rest_wait = rest_wait.filter(|_| is_majority);
+            tokio::select! {
+                answer = asked.next() => match answer {
+                    Some(answer) => answers.push(answer?),
+                    None => return Ok(answers),
+                },
+                () = tokio::time::sleep(rest_wait.unwrap_or_default()), if rest_wait.is_some() => return Ok(answers),
+                never = &mut reminders => match never {},
+            }
         }
     }
 

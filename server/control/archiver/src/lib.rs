@@ -123,7 +123,10 @@ pub struct Backups {
     catalog_warning: Mutex<Option<String>>,
 }
 
+const LEFT_OUT: &str = "its leader has backup.to = none; give that node the setting of the others";
+
 /// The backup status of one keyspace.
+#[derive(Default)]
 pub struct Archived {
     /// The name of the keyspace.
     pub keyspace: String,
@@ -258,8 +261,16 @@ impl Backups {
         Ok((revision, pieces))
     }
 
-    /// Returns the status of each keyspace that this node currently archives.
+    /// Returns the status of each keyspace that this node currently archives, or should.
     pub fn archived(&self) -> Vec<Archived> {
+        if self.targets.is_left_out() {
+            let failing = |group: Arc<Group>| Archived {
+                keyspace: group.keyspace().to_owned(),
+                error: Some(LEFT_OUT.to_owned()),
+                ..Archived::default()
+            };
+            return self.due_groups().into_iter().map(failing).collect();
+        }
         let all = self.archived.lock();
         all.values().map(|progress| progress.report()).collect()
     }
@@ -277,7 +288,37 @@ impl Backups {
 
     /// Returns whether this node leads `system` and cannot back up users and settings.
     pub fn is_catalog_failing(&self) -> bool {
-        self.catalog_warning.lock().is_some()
+        self.catalog_problem().is_some()
+    }
+
+    fn catalog_problem(&self) -> Option<String> {
+        if self.targets.is_left_out() && self.registry.system().is_some_and(|it| it.is_led_here()) {
+            return Some("users and settings are not backed up, because it leads `system` and has backup.to = none".to_owned());
+        }
+        self.catalog_warning.lock().clone()
+    }
+
+    /// Returns what keeps this node from writing backups, besides the errors of single keyspaces.
+    pub fn problems(&self) -> Vec<String> {
+        let problems = [self.targets.unreachable(), self.catalog_problem()];
+        problems.into_iter().flatten().collect()
+    }
+
+    /// Returns the mark that this node finds in the backup directory.
+    pub fn archive_mark(&self) -> Option<String> {
+        self.targets.mark()
+    }
+
+    /// Returns the groups that this node must back up.
+    fn due_groups(&self) -> Vec<Arc<Group>> {
+        let mut groups = self.keyspaces.served();
+        groups.retain(|group| {
+            // Empty keyspaces are skipped: in a new cluster, their backups would hide those of the lost cluster.
+            let is_empty = group.read().0.revisions.current == 1;
+            let is_kept = group.raft().shared().is_kept();
+            group.is_led_here() && group.id() != SYSTEM_GROUP && !is_empty && !is_kept
+        });
+        groups
     }
 
     /// Returns the backup problems of this node that an operator should fix.
@@ -356,12 +397,12 @@ impl Backups {
                 _ = self.targets.run(node) => {}
                 _ = catalog::run(&self, node, &*leaders) => {}
                 _ = kept::drop_when_due(&self.registry, &self.keyspaces, node) => {}
-                () = self.run_archivers(node) => {}
+                () = self.run_archivers() => {}
             }
         })
     }
 
-    async fn run_archivers(self: &Arc<Self>, node: NodeId) {
+    async fn run_archivers(self: &Arc<Self>) {
         let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<GroupId, AbortHandle>::new());
         let mut used: Option<Arc<Target>> = None;
         loop {
@@ -378,14 +419,7 @@ impl Backups {
                 continue;
             };
             let mut before = std::mem::take(&mut running);
-            for group in self.keyspaces.served() {
-                let leads = group.leadership().borrow().leader == Some(node);
-                // Empty keyspaces are skipped: in a new cluster, their backups would hide those of the lost cluster.
-                let is_empty = group.read().0.revisions.current == 1;
-                let is_kept = group.raft().shared().is_kept();
-                if !leads || group.id() == SYSTEM_GROUP || is_empty || is_kept {
-                    continue;
-                }
+            for group in self.due_groups() {
                 let task = before
                     .remove(&group.id())
                     .filter(|task| !task.is_finished());

@@ -78,3 +78,5 @@ pub const CATALOG_ADVANCE_PAUSE_PER_KEYSPACE: Duration = Duration::from_millis(3
 pub const CATALOG_ADVANCE_IN_BUCKET_EVERY_MAX: Duration = Duration::from_secs(120);
 /// Until then, the interval is the catalog's age divided by this number.
 pub const CATALOG_ADVANCE_AGE_FRACTION: u32 = 10;
+/// How long a node waits for the mark of the backup directory. At the bound: it reports that it cannot write backups.
+pub const BACKUP_PROBE_TIME_MAX: Duration = Duration::from_secs(20);

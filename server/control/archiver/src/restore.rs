@@ -10,6 +10,7 @@
 //! - A keyspace that has data can keep serving during the load: see `replacement.rs`.
 
 mod error;
+mod locks;
 mod recorded;
 mod rules;
 
@@ -282,7 +283,7 @@ impl Backups {
         }
     }
 
-    /// Adds records to a restore, or finishes it.
+    /// Adds records to a restore, or finishes it. A staged keyspace that is finished takes only locks.
     pub async fn load(
         &self,
         name: &str,
@@ -304,6 +305,12 @@ impl Backups {
             raised.map_err(GroupError::Stopped)?;
         }
         let mut records = request.records.unwrap_or_default();
+        if keyspace.is_staged && !request.finish && !records.keys.is_empty() {
+            group.linearizable(deadline).await?;
+            if !group.raft().shared().is_unwritten() {
+                return locks::add(&group, records, deadline).await;
+            }
+        }
         // A lease checkpoint in the backup can be older than the last keep-alive. So each TTL restarts in full.
         for lease in &mut records.leases {
             lease.remaining_seconds = 0;

@@ -19,7 +19,10 @@ use holdfast_backup::{
 use holdfast_config::{BackupConfig, BackupKeep};
 use holdfast_proto::registry::{BackupPlace, BackupSettingsRecord, NodeBackupSettings};
 use parking_lot::Mutex;
-use tokio::{sync::OnceCell, time::sleep};
+use tokio::{
+    sync::OnceCell,
+    time::{sleep, timeout},
+};
 
 use super::{BackupError, settings};
 use crate::limits;
@@ -114,6 +117,15 @@ impl Target {
         })
     }
 
+    /// Returns the mark of a directory. A bucket has none, because its name means the same on every node.
+    async fn mark(&self) -> Result<Option<String>, Error> {
+        let archive = self.archive().await?;
+        if !archive.is_directory() {
+            return Ok(None);
+        }
+        archive.read_mark().await
+    }
+
     async fn archive(&self) -> Result<Archive, Error> {
         let (to, is_own) = (self.location(), self.settings.is_own);
         let location: Location = to.parse()?;
@@ -135,7 +147,7 @@ impl Target {
         };
         if is_own {
             archive.mark().await?;
-        } else if !archive.is_marked().await? {
+        } else if archive.read_mark().await?.is_none() {
             return Err(not_shared());
         }
         Ok(archive)
@@ -156,6 +168,10 @@ struct State {
     warnings: Vec<String>,
     /// Why this node cannot open the backup location.
     unreachable: Option<String>,
+    /// The mark that this node has last found in the backup directory.
+    mark: Option<String>,
+    /// The cluster makes backups, and this node's own settings forbid them.
+    is_left_out: bool,
 }
 
 impl Targets {
@@ -194,6 +210,18 @@ impl Targets {
         let state = self.state.lock();
         let all = state.warnings.iter().chain(&state.unreachable);
         all.cloned().collect()
+    }
+
+    pub fn unreachable(&self) -> Option<String> {
+        self.state.lock().unreachable.clone()
+    }
+
+    pub fn mark(&self) -> Option<String> {
+        self.state.lock().mark.clone()
+    }
+
+    pub fn is_left_out(&self) -> bool {
+        self.state.lock().is_left_out
     }
 
     pub async fn run(&self, node: u64) -> Infallible {
@@ -279,10 +307,12 @@ impl Targets {
         let mut state = self.state.lock();
         state.location = settings::location(record, own).map(str::to_owned);
         state.warnings = settings::warnings(record, own);
+        state.is_left_out =
+            next.is_none() && record.place.as_ref().is_some_and(|it| !it.to.is_empty());
         if state.target.as_ref().map(|it| &it.settings) != next.as_ref() {
             let bucket = OnceCell::new();
             state.target = next.map(|settings| Arc::new(Target { settings, bucket }));
-            state.unreachable = None;
+            (state.unreachable, state.mark) = (None, None);
         }
     }
 
@@ -292,10 +322,16 @@ impl Targets {
         loop {
             let mut pause = limits::BACKUP_TICK;
             if let Some(target) = self.current().filter(|it| it.settings.is_decided) {
-                let error = target.archive().await.err();
+                let found = timeout(limits::BACKUP_PROBE_TIME_MAX, target.mark()).await;
+                let found =
+                    found.unwrap_or(Err(Error::Location("the store does not answer".into())));
                 pause = limits::BACKUP_RETRY_AFTER;
-                self.state.lock().unreachable =
-                    error.map(|error| format!("it cannot write backups: {error}"));
+                let mut state = self.state.lock();
+                state.unreachable = found
+                    .as_ref()
+                    .err()
+                    .map(|error| format!("it cannot write backups: {error}"));
+                state.mark = found.ok().flatten();
             }
             sleep(pause).await;
         }

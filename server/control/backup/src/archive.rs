@@ -91,7 +91,9 @@ impl Archive {
     /// Opens an archive. With `create`, a missing directory is created.
     pub async fn open(location: &Location, create: bool) -> Result<Self, Error> {
         let (directory, location) = (location.directory(), location.clone());
-        let store = tokio::task::spawn_blocking(move || location.open(create)).await;
+        let store = crate::location::directory::threads()
+            .spawn_blocking(move || location.open(create))
+            .await;
         Ok(Self {
             store: store.map_err(std::io::Error::other)??,
             identities: Identities::default(),

@@ -21,6 +21,8 @@ pub struct Contents {
     pub bytes: u64,
     /// The size of the largest key with its value.
     pub record_bytes_max: u64,
+    /// The size of the values after compression. A replica takes at least this much space.
+    pub stored_bytes_min: u64,
 }
 
 impl Contents {
@@ -34,6 +36,8 @@ impl Contents {
             return Err(Error::damaged("a lease has the id 0"));
         }
         self.leases += records.leases.len() as u64;
+        let values = Vec::from_iter(records.keys.iter().map(|kv| &kv.value[..])).concat();
+        self.stored_bytes_min += lz4_flex::block::compress(&values).len() as u64;
         for kv in records.keys {
             let is_possible = kv.key > previous.key
                 && (2..=kv.mod_revision).contains(&kv.create_revision)

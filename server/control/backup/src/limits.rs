@@ -58,3 +58,5 @@ pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 /// How far the times of consecutive writes may go back, as between two leaders. Beyond: a restore to a time next to
 /// such a write is refused.
 pub const CLOCK_STEP_MS_MAX: u64 = 1_000;
+/// Threads of a process that call backup directories. At the bound: further calls wait, and block no other work.
+pub const DIRECTORY_THREADS_MAX: usize = 16;

@@ -11,6 +11,7 @@
 //! With keys, three of AWS's variables count only with `variables=all`. A node may have them for another purpose, and
 //! they would move its archive.
 
+pub(crate) mod directory;
 mod s3;
 
 use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, str::FromStr, sync::Arc};
@@ -118,9 +119,8 @@ impl Location {
                 }
                 // Fail early, because the store would treat an unreadable directory as empty.
                 std::fs::read_dir(path)?;
-                Ok(Arc::new(
-                    LocalFileSystem::new_with_prefix(path)?.with_fsync(true),
-                ))
+                let store = LocalFileSystem::new_with_prefix(path)?.with_fsync(true);
+                Ok(Arc::new(directory::Directory(store)))
             }
             Place::S3(bucket) => {
                 let store = S3Store::new(bucket.builder(environment)?, limits::REQUEST_TIME_MAX)?;

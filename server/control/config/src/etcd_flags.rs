@@ -69,7 +69,8 @@ pub const ROWS: &[Row] = &[
         Derived("of several URLs, the first that is not on loopback counts")),
     row("initial-cluster initial-cluster-state initial-cluster-token", "",
         Derived("the founders and the name of a new cluster, or the members to join. A member's restart ignores them")),
-    row("watch-progress-notify-interval log-level log-format", "", Derived("the setting with the same flag")),
+    row("watch-progress-notify-interval log-level log-outputs", "", Derived("the setting with the same flag")),
+    row("log-format", "", Derived("the format etcd for json, which is the default, and plain for console")),
     row("wal-dir", "", Derived("where an import finds etcd's log. Holdfast's log is in log/ of the data directory")),
     row("config-file", "", Derived("the YAML file, which replaces all other flags of etcd and all ETCD_* variables")),
 
@@ -94,8 +95,8 @@ pub const ROWS: &[Row] = &[
     row("grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout",
         "socket-reuse-port socket-reuse-address",
         Ignored("the section [clients] has the limits of clients")),
-    row("logger log-outputs log-rotation-config-json warning-apply-duration warning-unary-request-duration",
-        "enable-log-rotation", Ignored("the log goes to standard error")),
+    row("logger log-rotation-config-json warning-apply-duration warning-unary-request-duration",
+        "enable-log-rotation", Ignored("the section [log] has all settings of the log. To rotate a file, use copytruncate of logrotate")),
     row("metrics", "enable-pprof", Ignored("/metrics always has all metrics, and there are no profiles")),
     row("distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate \
          distributed-tracing-service-name", "enable-distributed-tracing",

@@ -91,6 +91,9 @@ section! {
         /// If this node finds no quorum at its start, it recovers the cluster from its own data, as the only member.
         /// Writes may be lost. `holdfast recover` shows which, and can use several survivors.
         force_new: bool = false, Switch, "force-new-cluster";
+        /// The revisions that --force-new-cluster skips. Choose more than the lost members can have written, or clients
+        /// see a revision twice. With 0, it jumps to a revision that is safe, and has more than 32 bits.
+        revision_bump: u32 = 0, Integer, "revision-bump";
     }
 }
 
@@ -303,11 +306,13 @@ section! {
     /// What the process writes to standard error.
     pub struct LogConfig in "log" {
         // The default silences openraft, which logs hundreds of failed messages per second for an unreachable peer.
-        /// What to log to standard error: error, warn, info, debug, trace, off, or a filter such as
+        /// What to log: error, warn, info, debug, trace, off, or a filter such as
         /// info,holdfast_consensus::raft=debug.
         level: String = "info,openraft=error,lsm_tree=warn".to_owned(), Text, "log-level";
-        /// Format of log lines: plain or json.
-        format: LogFormat = LogFormat::Plain, Choice(&["plain", "json"]), "log-format";
+        /// Format of log lines: plain, json, or etcd, which is JSON with etcd's fields.
+        format: LogFormat = LogFormat::Plain, Choice(&["plain", "json", "etcd"]), "log-format";
+        /// Where the log goes: stderr, stdout, or a file to append to. May be repeated.
+        outputs: Vec<String> = Vec::new(), Names, "log-outputs", "stderr";
     }
 }
 
@@ -319,6 +324,8 @@ pub enum LogFormat {
     Plain,
     /// One JSON object per event.
     Json,
+    /// One JSON object per event, with `level`, `ts` and `msg` as in etcd.
+    Etcd,
 }
 
 impl Config {

@@ -69,7 +69,7 @@ use holdfast_proto::v1::{
     ClusterEvent, JoinRequest, JoinResponse, Member, MemberRole, MemberState, Roster,
 };
 
-use self::overview::Overview;
+use self::overview::{Consent, Overview};
 pub use self::{error::MembershipError, readiness::Readiness};
 use crate::{limits, placement::reports::Reports};
 use holdfast_keyspace::{
@@ -222,11 +222,10 @@ impl Membership {
     }
 
     /// Drains or removes a member, or makes it active. Without `force`, no keyspace may lose a working voter.
-    /// The caller `may_change` only members in some states.
     pub async fn set_state(
         &self,
         id: NodeId,
-        may_change: impl Fn(MemberState) -> bool,
+        is_root: bool,
         state: MemberState,
         force: bool,
         deadline: Instant,
@@ -239,7 +238,8 @@ impl Membership {
         loop {
             let mut draft = self.draft(deadline).await?;
             let member = draft.roster.member(id).ok_or(RuleError::NotFound(id))?;
-            if !may_change(member.state()) {
+            // The right `operate` must neither keep a member that root removes, nor promote a learner.
+            if !is_root && !matches!(member.state(), MemberState::Active | MemberState::Draining) {
                 return Err(MembershipError::NeedsRoot(id));
             }
             changes::set_state(&mut draft.roster, id, state)?;
@@ -247,7 +247,8 @@ impl Membership {
                 return Ok(());
             }
             if state != MemberState::Active {
-                Overview::take(self).await?.check_can_go(id, force)?;
+                let overview = Overview::take(self).await?;
+                overview.check_can_go(id, Consent::of(force, is_root))?;
             }
             let text = format!("member {id} {action}: an operator asked for it");
             if self.commit(draft, id, &text, deadline).await?.is_some() {

@@ -3,6 +3,7 @@
 //! - The most up-to-date log has every write that etcd has acknowledged (Raft paper, 5.4). It names the founders.
 //! - All founders must answer in one round, so none of them still runs etcd.
 //! - The directory of each founder must have the same history as the newest one.
+//! - Every majority of the founders has one that can load all acknowledged writes.
 //! - An agreement holds only for exactly the offers that it lists.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +36,7 @@ pub struct Agreement {
     pub founders: Vec<Offer>,
     /// The ids in etcd of the founders that do not vote.
     pub learners: BTreeSet<u64>,
-    /// The checksum of the state. Each founder that has this state may load it.
+    /// The checksum of the newest state that a founder can load.
     pub state: u32,
 }
 
@@ -65,6 +66,46 @@ impl Agreement {
     pub fn id(&self) -> u64 {
         let incarnations = self.founders.iter().map(|it| it.member.incarnation);
         incarnations.fold(0, u64::wrapping_add).max(1)
+    }
+
+    /// Returns whether a founder's state has every write that etcd has acknowledged. The states of two such founders
+    /// can differ, but only in writes that no client has seen.
+    pub fn may_load(&self, directory: &Summary) -> bool {
+        directory.state.is_ok() && self.is_complete(directory)
+    }
+
+    fn is_complete(&self, directory: &Summary) -> bool {
+        let all = || self.founders.iter().map(|it| &it.directory);
+        let newest = all().max_by_key(|it| it.last);
+        let Some(newest) = newest.filter(|it| it.last > directory.last) else {
+            return true;
+        };
+        // An acknowledged entry is on a majority. So a log that is as up to date as a majority has it (Raft paper, 5.4.1).
+        let voters = self.voters().count() + newest.unstarted_voters;
+        let not_ahead = self.voters().filter(|it| it.last <= directory.last);
+        // That argument fails for directories that were copied at different times.
+        let committed = all().filter_map(|it| it.marks.keys().next_back()).max();
+        2 * not_ahead.count() > voters && Some(&directory.last.index) >= committed
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Summary> {
+        let all = self.founders.iter().map(|it| &it.directory);
+        all.filter(|it| !self.learners.contains(&it.member_id))
+    }
+
+    /// Returns why a majority of the founders could not finish the load by itself.
+    fn obstacle(&self) -> Option<String> {
+        let unable = Vec::from_iter(self.voters().filter(|it| !self.may_load(it)));
+        if 2 * unable.len() <= self.voters().count() {
+            return None;
+        }
+        let newest = unable.into_iter().max_by_key(|it| it.last)?;
+        Some(match &newest.state {
+            Err(entry) => {
+                format!("etcd's log has {entry}, which only etcd can apply. {LET_ETCD_APPLY}")
+            }
+            Ok(_) => format!("most members are behind the newest one. {LET_ETCD_APPLY}"),
+        })
     }
 }
 
@@ -105,6 +146,16 @@ pub fn decide(own: &Offer, answers: &Answers) -> Result<Agreement, String> {
         return Err("etcd has removed this member, or has not recorded its start. Add it again with an empty data \
                     directory, or run it alone with --force-new-cluster".to_owned());
     }
+    let started_voters = newest
+        .members
+        .keys()
+        .filter(|id| !newest.learners.contains(id));
+    if newest.unstarted_voters > started_voters.count() {
+        return Err(format!(
+            "most of etcd's voters have not recorded their start, so they may have writes that no other member has. \
+             {LET_ETCD_APPLY}, or run one member alone with --force-new-cluster"
+        ));
+    }
     let mut founders = vec![own.clone()];
     for (id, urls) in &newest.members {
         if *id != own.directory.member_id {
@@ -131,16 +182,18 @@ pub fn decide(own: &Offer, answers: &Answers) -> Result<Agreement, String> {
             other.member.name, newest.member_id
         ));
     }
-    match &newest.state {
-        Ok(state) => Ok(Agreement {
-            founders,
-            learners: newest.learners.clone(),
-            state: *state,
-        }),
-        Err(obstacle) => Err(format!(
-            "etcd's log has {obstacle}, which only etcd can apply. {LET_ETCD_APPLY}"
-        )),
+    let mut agreement = Agreement {
+        founders,
+        learners: newest.learners.clone(),
+        state: 0,
+    };
+    if let Some(obstacle) = agreement.obstacle() {
+        return Err(obstacle);
     }
+    let loaders = agreement.voters().filter(|it| agreement.may_load(it));
+    let state = loaders.max_by_key(|it| it.last).map(|it| it.state.clone());
+    agreement.state = state.ok_or("etcd has no voter that has started")??;
+    Ok(agreement)
 }
 
 fn offer_of<'a>(

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Error,
+    error::damaged,
     members::{Members, PeerUrls},
     replay::{counter, replay},
     request::Request,
@@ -31,6 +32,9 @@ pub struct Summary {
     pub members: PeerUrls,
     /// The ids of the learners.
     pub learners: BTreeSet<u64>,
+    /// The number of further voters, whose start is not in the log.
+    #[serde(default)]
+    pub unstarted_voters: usize,
     pub(crate) last: Position,
     pub(crate) marks: BTreeMap<u64, u32>,
     /// The checksum of the state after the whole log, or what in the log only etcd can apply.
@@ -100,6 +104,7 @@ impl Directory {
             summary: Summary {
                 cluster_id: log.owner.cluster_id,
                 member_id: log.owner.member_id,
+                unstarted_voters: members.unstarted_voters(),
                 members: members.started,
                 learners: members.learners,
                 last: log.last,
@@ -154,6 +159,10 @@ fn last_members(
             let mut members = Members::default();
             for json in database.bucket("members")?.values() {
                 members.add(json)?;
+            }
+            for id in database.bucket("members_removed")?.keys() {
+                let id = u64::from_str_radix(&String::from_utf8_lossy(id), 16);
+                members.removed.insert(id.map_err(damaged)?);
             }
             (log.applied, members)
         }

@@ -77,6 +77,11 @@ pub(crate) fn members(file: &[u8]) -> Result<Option<Members>, Error> {
         record.insert("id".to_owned(), id.into());
         members.add(Value::Object(record).to_string().as_bytes())?;
     }
+    let removed = root.child("0").and_then(|it| it.child("removed_members"));
+    for (id, _) in removed.iter().flat_map(|it| &it.children).flatten() {
+        let id = u64::from_str_radix(id, 16).map_err(damaged)?;
+        members.removed.insert(id);
+    }
     Ok(Some(members))
 }
 

@@ -194,6 +194,18 @@ impl Integrity {
         Ok(())
     }
 
+    /// Like [`Self::corrupt_nodes`], for one group.
+    pub fn corrupt_in(&self, group: GroupId) -> BTreeSet<NodeId> {
+        let mut nodes = self
+            .mismatches
+            .lock()
+            .get(&group)
+            .cloned()
+            .unwrap_or_default();
+        nodes.extend(self.quarantined.contains(group).then_some(self.node));
+        nodes
+    }
+
     /// Returns the nodes for which etcd's alarm CORRUPT is raised, as far as this node knows.
     pub fn corrupt_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = self.mismatches.lock().values().flatten().copied().collect();

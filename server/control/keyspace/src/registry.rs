@@ -255,6 +255,7 @@ impl Registry {
             let keyspace = Keyspace {
                 name: name.to_owned(),
                 group_id: contents.next_group(),
+                first_revision: self.first_revision(name)?,
                 ..found(&contents)?
             };
             let change = records::create(&contents, &keyspace);
@@ -264,6 +265,18 @@ impl Registry {
                 return self.describe(name, deadline).await;
             }
         }
+    }
+
+    /// Returns a revision above all that a former keyspace with this name can have reached, or 0 if there was none.
+    fn first_revision(&self, name: &str) -> Result<i64, ChangeError> {
+        let system = self.system().ok_or(ChangeError::NotRunning)?;
+        let Some(used) = records::stored(&system, &records::used_name(name), "", false)?.pop()
+        else {
+            return Ok(0);
+        };
+        let began_at = String::from_utf8_lossy(&used.value).parse().unwrap_or(0);
+        let clock = crate::revisions::Clock::now();
+        Ok(clock.above_lost(began_at, 0, crate::limits::RESTORE_REVISION_MARGIN))
     }
 
     /// Applies `alter` to the record of a keyspace and writes it. Its kept copies get a new limit on its zones in the

@@ -150,6 +150,31 @@ pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<
     propose(group, skip, deadline).await
 }
 
+/// Prepares the first write of a keyspace whose name was used before. Until then it counts as empty, for restores too.
+pub async fn skip_former_revisions(
+    contents: &Contents,
+    group: &Group,
+    deadline: Instant,
+) -> Result<(), GroupError> {
+    let record = contents.keyspaces.get(group.keyspace());
+    let Some(revision @ 1..) = record.map(|it| it.first_revision) else {
+        return Ok(());
+    };
+    match group.raised_to(holdfast_mvcc::RESTORE, deadline).await {
+        Ok(()) => skip_to(group, revision, deadline).await,
+        Err(_) if deadline <= Instant::now() => Err(GroupError::TimedOut),
+        // A member may not know the command. The keyspace must serve all the same.
+        Err(why) => {
+            tracing::warn!(
+                keyspace = group.keyspace(),
+                why,
+                "the keyspace may repeat revisions of a dropped one"
+            );
+            Ok(())
+        }
+    }
+}
+
 /// Lets local restored groups serve, once each has its final name and the group that it replaces has lost its quorum.
 pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result<(), GroupError> {
     let deadline = Instant::now() + limits::RESTORE_START_WAIT_MAX;

@@ -150,30 +150,32 @@ pub fn initial_roster(config: &Config, cluster_id: u64) -> Roster {
     }
 }
 
-/// Completes the initial `roster` with the answers of all other founders. It enables no features if a founder runs an
-/// older version.
+/// Completes the initial `roster` with the answers of the other founders. `own` is this node's id and incarnation. It
+/// enables no features if a founder runs an older version.
+///
+/// An absent founder gets an incarnation that no directory has. So it counts as a member that has lost its data, and
+/// joins under a new id.
 pub fn first_roster(
     mut roster: Roster,
     founding_id: u64,
-    own_incarnation: u64,
+    own: (NodeId, u64),
     answers: &[HelloResponse],
 ) -> Roster {
-    let incarnation = |id: NodeId| {
-        let answer = answers.iter().find(|answer| answer.node_id == id);
-        answer.map_or(own_incarnation, |answer| answer.incarnation)
-    };
+    let others = answers.iter().map(|it| (it.node_id, it.incarnation));
+    let present = BTreeMap::from_iter(others.chain([own]));
     let decided = answers
         .iter()
         .flat_map(|answer| answer.cluster_id)
         .find(|id| *id != 0);
     let all_are_new = answers.iter().all(|answer| answer.cluster_id.is_some());
-    let first_founder = roster.founders.first().filter(|_| all_are_new);
-    let random = first_founder.map(|id| (founding_id ^ incarnation(*id)).max(1));
+    let first_founder = present.values().next().filter(|_| all_are_new);
+    let random = first_founder.map(|incarnation| (founding_id ^ incarnation).max(1));
     roster.cluster_id = decided.or(random).unwrap_or(founding_id);
     if roster.cluster_id != founding_id {
         roster.features = features::names();
         for member in &mut roster.members {
-            member.incarnation = incarnation(member.id);
+            let of_absent = u64::MAX - member.id;
+            member.incarnation = present.get(&member.id).copied().unwrap_or(of_absent);
         }
     }
     roster

@@ -39,5 +39,5 @@ pub use self::{
     request::{Request, Users},
     saved::{Backup, Saved},
     settings::Change,
-    users::{Addition, Import},
+    users::{Addition, Import, all_of_etcd},
 };

@@ -292,7 +292,9 @@ async fn read<C: Recorder>(
         Origin::File { survey, path } => wording::of_file(path, &survey.backup, request),
         Origin::Kept { names, .. } => {
             undo = record::undo(names, log, live)?;
-            wording::of_undo(names, &undo.kept, request)
+            let new = wording::of_undo(names, &undo.kept, request);
+            record::check_not_undone(log, &new, live)?;
+            new
         }
     };
     new.began_ms = live.now_ms;

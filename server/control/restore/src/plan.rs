@@ -190,6 +190,7 @@ fn step(
             }),
             keep_replaced,
             restore_id: 0,
+            stored_bytes_min: saved.contents.stored_bytes_min,
         },
     })
 }

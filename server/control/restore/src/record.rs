@@ -94,6 +94,26 @@ pub(crate) fn repeated<'a>(
     })
 }
 
+/// Refuses the repeat of an undo whose keyspaces are still in place. It would only take away the writes since then.
+pub(crate) fn check_not_undone(
+    log: &RestoreLog,
+    undo: &RestoreRecord,
+    live: &Live,
+) -> Result<(), Error> {
+    let is_in_place = |old: &&RestoreRecord| {
+        old.state() == State::Done
+            && old.request == undo.request
+            && old.steps.iter().all(|it| is_done(it, live))
+    };
+    match log.restores.iter().rfind(is_in_place) {
+        None => Ok(()),
+        Some(old) => Err(Error::Refused(format!(
+            "this undo was already done, as restore {}; nothing was changed",
+            old.id
+        ))),
+    }
+}
+
 /// Returns the restores that must end before `new` can begin.
 pub(crate) fn rivals(
     log: &RestoreLog,

@@ -298,6 +298,15 @@ fn merged<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> 
     ranges
 }
 
+/// Returns all that a cluster without users adds for those of etcd.
+pub fn all_of_etcd(etcd: &Accounts, keyspace: &str, now_ms: u64) -> Vec<Addition> {
+    let (saved, none) = (of_etcd(etcd, keyspace), BackupAccounts::default());
+    // The real revision is at least the time. It is stored with each user, so its length counts.
+    let above = saved.revision.max(now_ms);
+    let rest = additions(&saved, &none, &mut Vec::new());
+    [vec![Addition::Revision { above }], rest].concat()
+}
+
 /// Converts the users and roles of an etcd snapshot. Their permissions are granted in `keyspace`.
 pub(crate) fn of_etcd(etcd: &Accounts, keyspace: &str) -> BackupAccounts {
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();

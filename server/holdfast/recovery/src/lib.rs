@@ -206,6 +206,7 @@ async fn relist_groups(survivors: &mut [Survivor]) -> Result<(), RecoveryError> 
 fn continuation(
     best: &Best<'_>,
     keyspace: &Keyspace,
+    revision_bump: Option<i64>,
     damage: &mut Vec<String>,
 ) -> Result<(Loss, Vec<Command>), RecoveryError> {
     if best.is_complete {
@@ -224,7 +225,10 @@ fn continuation(
     let (loss, mut commands) = if kept == 1 && keyspace.restored_revision > 0 {
         (Loss::UnfinishedRestore, Vec::new())
     } else {
-        let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
+        let continues_at = match revision_bump.filter(|_| keyspace.name != SYSTEM) {
+            Some(bump) => kept + bump,
+            None => Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS),
+        };
         let loss = Loss::After {
             safe,
             kept,
@@ -239,9 +243,11 @@ fn continuation(
 
 impl Plan {
     /// Plans a recovery from the data directories of all survivors. Calls `progress` before it reads each directory.
+    /// With a `revision_bump`, each keyspace skips that many revisions, and does not jump to the revision clock.
     pub async fn make(
         dirs: &[PathBuf],
         absent: Absent,
+        revision_bump: Option<i64>,
         mut progress: impl FnMut(&PathBuf),
     ) -> Result<Self, RecoveryError> {
         let mut survivors = Vec::new();
@@ -275,7 +281,8 @@ impl Plan {
                 }
                 Some(best) if best.is_complete && !is_any_repaired => Loss::Nothing,
                 Some(best) => {
-                    let (loss, commands) = continuation(&best, &keyspace, &mut damage)?;
+                    let (loss, commands) =
+                        continuation(&best, &keyspace, revision_bump, &mut damage)?;
                     let voter = best.survivor.node.node_id;
                     takeovers.push(Takeover {
                         group,

@@ -78,6 +78,8 @@ pub fn recovered(former: &Roster, survivors: &BTreeMap<NodeId, u64>, cluster_id:
         features: [former.features.clone(), missing_features(former)].concat(),
         has_changed: true,
         former_cluster_ids: [&former.former_cluster_ids[..], &[former.cluster_id]].concat(),
+        // The record of that restore may be among what is lost.
+        begins_with_restore: false,
         ..former.clone()
     };
     holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);

@@ -30,7 +30,10 @@ Run a node with the flags of etcd.
 
 The program does the same under the name etcd. It takes the flags of etcd 3.5 to 3.7, their ETCD_* variables and \
 --config-file. Each flag is translated, ignored with a warning, or refused; docs/reference.md has the table. --check \
-prints the resulting settings.";
+prints the resulting settings.
+
+After --force-new-cluster, revisions have more than 32 bits. To keep them small, add --revision-bump with a number \
+above the writes that may be lost.";
 
 pub const ETCD_SAMPLES: &str = "Examples:
   holdfast etcd --name db-1 --data-dir db-1 --check

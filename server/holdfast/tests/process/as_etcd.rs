@@ -2,6 +2,7 @@
 
 mod certificates;
 mod flags;
+mod founding;
 mod members;
 mod needs_etcd;
 

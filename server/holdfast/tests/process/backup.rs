@@ -5,6 +5,7 @@ mod cut_off;
 mod encrypted;
 mod files;
 mod first_restore;
+mod harm;
 mod health;
 mod interrupted;
 mod manifests;

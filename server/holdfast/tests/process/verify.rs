@@ -122,3 +122,27 @@ fn equal_replicas_have_equal_hashes_and_every_damaged_file_is_named() {
         assert!(!cluster.dir().join("nowhere").exists());
     });
 }
+
+#[test]
+fn a_directory_whose_state_is_gone_does_not_pass() {
+    run(async |rng| {
+        let mut cluster = Cluster::start_of(rng, 1, |config| {
+            config.raft.log_entries_max = 16;
+            config.storage.flush_interval_ms = 200;
+        })
+        .await;
+        cluster.write(4, 200).await;
+        cluster.node(1).until_purged(1).await;
+        cluster.node_mut(1).term().await;
+        let dir = cluster.node(1).data_dir();
+        summary(dir);
+
+        fs::remove_dir_all(dir.join("state")).unwrap();
+        fs::create_dir(dir.join("state")).unwrap();
+        let verified = verify(dir);
+        assert!(
+            verified.code == 4 && verified.errors.contains("is missing or too old"),
+            "{verified:?}"
+        );
+    });
+}

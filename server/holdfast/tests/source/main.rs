@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
+mod alerts;
 mod features;
 mod ignored;
 mod imports;

@@ -46,11 +46,11 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
         "client-allow-plain", "peer-allow-plain",
     ]),
     ("they are etcd's rules for members, which the random runbooks test", &[
-        "all-vote", "auth-serve-stale-rights", "fixed-peer-urls", "force-new-cluster",
+        "all-vote", "auth-serve-stale-rights", "fixed-peer-urls", "force-new-cluster", "revision-bump",
     ]),
     ("they change what a node reports, and no answer to a client", &[
         "audit-rule", "audit-file-bytes-max", "audit-files-kept", "console-hosts", "traces-to",
-        "traces-sample-one-in", "log-level",
+        "traces-sample-one-in", "log-level", "log-outputs",
     ]),
 ];
 

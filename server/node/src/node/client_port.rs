@@ -67,6 +67,7 @@ impl Inner {
             tracing::info!("this member takes clients once it has copied the data and votes");
             until(|| !self.context.membership.owes_vote()).await;
         }
+        until(|| !self.context.port.is_held()).await;
     }
 
     pub(super) async fn until_caught_up(&self) {

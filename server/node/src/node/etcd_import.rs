@@ -1,8 +1,8 @@
 //! Founds a cluster from the directories `member/` of a stopped etcd. [`holdfast_import`] reads and decides.
 //!
 //! ```text
-//!   read member/ ─▶ save the offer ─▶ meet ─▶ save the agreement ─▶ set member/ aside ─▶ write the identity ─▶ load
-//!   └───────────────────── etcd can still start ─────────────────┘
+//!   read and check member/ ─▶ save the offer ─▶ meet ─▶ save the agreement ─▶ set member/ aside ─▶ write the identity ─▶ load
+//!   └────────────────────────── etcd can still start ──────────────────────┘ └────────── any majority can finish ───────────┘
 //! ```
 //!
 //! - While `member/` is in its place, each start reads it and meets again, because etcd may have run meanwhile.
@@ -139,7 +139,7 @@ async fn take_over(
     probes.waits_for("etcd's directory to be read".to_owned());
     let bytes = fs::metadata(member.join("snap/db")).map_or(0, |it| it.len());
     tracing::info!(dir = %member.display(), bytes, "reading etcd's directory");
-    let directory = read(member, flags.wal_dir.clone()).await?;
+    let directory = read(member, flags.wal_dir.clone(), config).await?;
     // Installers restore by replacing only member/. Any other one may be older than the node's data, or empty.
     if Contents::read(dir) != Contents::Nothing && !directory.is_restored {
         return Err(Error::Refused(format!(
@@ -190,14 +190,23 @@ async fn take_over(
     Ok(())
 }
 
-/// Reads etcd's directory, and checks all keys as the load will.
-async fn read(member: PathBuf, wal_dir: Option<PathBuf>) -> Result<Directory, Error> {
+/// Reads etcd's directory, and checks all of it as the load will.
+async fn read(
+    member: PathBuf,
+    wal_dir: Option<PathBuf>,
+    config: &Config,
+) -> Result<Directory, Error> {
     let file = member.join("snap/db");
     let reading = tokio::task::spawn_blocking(move || Directory::read(&member, wal_dir.as_deref()));
     let directory = reading.await.expect("no file makes the reader panic")?;
     let mut keys = 0;
     let checked = directory.source.check(|so_far| keys = so_far).await;
-    checked.map_err(|error| Error::of_file(file, error))?;
+    let contents = checked.map_err(|error| Error::of_file(file, error))?;
+    FirstRestore::rehearse(&directory.source, &contents, config).map_err(|why| {
+        Error::Refused(format!(
+            "etcd's data cannot be loaded: {why}. etcd's files were not changed, so etcd can start on them again"
+        ))
+    })?;
     tracing::info!(
         keys,
         revision = directory.revision,
@@ -234,14 +243,11 @@ impl Import {
         self.record.encode()
     }
 
-    /// Returns this node's part in the load. It can run the load only if it has the agreed state.
+    /// Returns this node's part in the load. It runs the load only if it has all acknowledged writes.
     pub(super) fn first_restore(&self, dir: &Path) -> FirstRestore {
-        let state = self.record.offer.directory.state.clone();
-        let is_agreed = self
-            .record
-            .agreement
-            .as_ref()
-            .is_some_and(|it| Ok(it.state) == state);
+        let (own, agreement) = (&self.record.offer.directory, &self.record.agreement);
+        let may_load = agreement.as_ref().is_some_and(|it| it.may_load(own));
+        let state = own.state.clone();
         let member = dir.join(&self.kept_as);
         let wal_dir = self.wal_dir.clone();
         let open: OpenSource = Arc::new(move || {
@@ -253,7 +259,7 @@ impl Import {
             }
             Ok(directory.source)
         });
-        FirstRestore::of_etcd(is_agreed.then_some(open), self.has_small_caches)
+        FirstRestore::of_etcd(may_load.then_some(open), self.has_small_caches)
     }
 }
 
@@ -301,6 +307,7 @@ fn identity(agreement: &Agreement, own: &Offer) -> Identity {
         has_changed: members.iter().any(|it| it.state() == MemberState::Learner),
         members,
         features,
+        begins_with_restore: true,
         ..Roster::default()
     });
     identity

@@ -6,7 +6,7 @@ use std::{sync::atomic::Ordering, time::Instant};
 
 use futures_util::{StreamExt, future::join_all, stream};
 use holdfast_config::Config;
-use holdfast_consensus::raft::NodeId;
+use holdfast_consensus::{group::MemberVersions, raft::NodeId};
 use holdfast_controller::membership::MembershipError;
 use holdfast_detector::PeerList;
 use holdfast_keyspace::roster::{configured_role, features};
@@ -48,6 +48,18 @@ pub(super) fn watched_peers(config: &Config, roster: &Roster) -> Vec<(NodeId, St
         .collect()
 }
 
+/// Applies what the features of a roster say about the versions of the state machine.
+pub(super) fn follow_features(versions: &MemberVersions, roster: &Roster) {
+    let version = features::state_version(roster);
+    versions.allow(version);
+    // A feature is enabled only if all members know it.
+    if roster.has_feature(features::RESTORE) {
+        for founder in &roster.founders {
+            versions.presume(*founder, version);
+        }
+    }
+}
+
 impl Inner {
     /// Runs all tasks that follow the roster, until the future is dropped.
     pub(super) async fn follow_members(&self, detector: PeerList) {
@@ -70,7 +82,7 @@ impl Inner {
             if let Err(error) = self.transport.set_peers(connected_peers(config, &roster)) {
                 tracing::error!(%error, "the peer URL of a member is not usable");
             }
-            self.versions.allow(features::state_version(&roster));
+            follow_features(&self.versions, &roster);
             // The wait cannot fail, because the registry owns the channel's sender.
             let _ = rosters.changed().await;
         }

@@ -16,7 +16,10 @@ use holdfast_transport::Introduction;
 use holdfast_wal::Log;
 use tokio::task::JoinSet;
 
-use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
+use super::{
+    Inner, error::RunError, follow_roster::follow_features, groups::Opened, lifecycle::Handle,
+    refusals,
+};
 use crate::limits;
 
 impl Inner {
@@ -136,7 +139,8 @@ impl Inner {
         }
     }
 
-    /// Returns the answers of all other founders. A founder that a running cluster claims never gets them.
+    /// Returns the answers of the other founders: of all, or under the name `etcd` of a majority. A founder that a running
+    /// cluster claims never gets them.
     async fn meet_founders(&self) -> Result<Vec<HelloResponse>, RunError> {
         let identity = self.context.data.identity();
         let nothing = DataSummary {
@@ -148,10 +152,12 @@ impl Inner {
         let introduction = self.introduction(&nothing, &summary_now);
         // Meet all founders, give an existing cluster time to contact them, and meet again. A founder that such a
         // cluster claims as its member does not confirm the second time.
-        let mut first = introduction.before_anything().await?;
+        let is_etcd = self.context.config.etcd_directory.is_some();
+        let rest_wait = is_etcd.then_some(limits::LAST_FOUNDERS_WAIT);
+        let mut first = introduction.before_anything(rest_wait).await?;
         loop {
             tokio::time::sleep(limits::FOUNDERS_WAIT).await;
-            let second = introduction.before_anything().await?;
+            let second = introduction.before_anything(rest_wait).await?;
             if are_same_founders(&first, &second) {
                 return Ok(second);
             }
@@ -164,15 +170,22 @@ impl Inner {
         let context = &self.context;
         let me = context.data.identity();
         let initial = initial_roster(&context.config, me.founding_id);
-        let roster = first_roster(initial, me.founding_id, me.incarnation, answers);
+        let roster = first_roster(
+            initial,
+            me.founding_id,
+            (me.node_id, me.incarnation),
+            answers,
+        );
         if roster.has_feature(features::MEMBERS) {
             tokio::task::block_in_place(|| context.data.set_roster(&roster))?;
         }
-        tracing::info!(
-            cluster_id = format_args!("{:016x}", roster.cluster_id),
-            "all founders have met"
-        );
-        self.versions.allow(features::state_version(&roster));
+        let cluster_id = format!("{:016x}", roster.cluster_id);
+        if answers.len() + 1 == roster.founders.len() {
+            tracing::info!(%cluster_id, "all founders have met");
+        } else {
+            tracing::warn!(%cluster_id, "a majority of the founders has met; the others join when they start");
+        }
+        follow_features(&self.versions, &roster);
         context.registry.members.found(roster);
         Ok(())
     }

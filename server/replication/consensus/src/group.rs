@@ -362,6 +362,11 @@ impl Group {
         self.watch_hub.get(self.raft.shared())
     }
 
+    /// Returns whether this node takes itself for the leader. A quorum may no longer follow it.
+    pub fn is_led_here(&self) -> bool {
+        self.leadership().borrow().leader == Some(self.node_id)
+    }
+
     /// Subscribes to changes of the leader and the term.
     pub fn leadership(&self) -> watch::Receiver<KnownLeader> {
         self.raft.leadership()

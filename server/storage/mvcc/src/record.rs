@@ -214,6 +214,12 @@ pub(crate) fn buffer(user_key: &[u8], value_bytes: usize) -> BytesMut {
     BytesMut::with_capacity(key::write_bytes(user_key) + values)
 }
 
+/// Returns whether the event of a write is a deletion, or `None` if the write is not a version of a key.
+pub fn is_deletion_event(write: &Write) -> Option<bool> {
+    key::try_split_version(&write.key)?;
+    is_tombstone(&write.key, write.value.as_ref()?).ok()
+}
+
 /// Decodes the watch event for a write, or returns `None` if the write is not a version of a key.
 pub(crate) fn event(write: &Write) -> Option<Event> {
     let (length, revision) = key::try_split_version(&write.key)?;

@@ -49,6 +49,8 @@ pub struct Recovery {
     pub bytes: u64,
     /// The torn write that was removed from the end of the log, if any.
     pub torn: Option<TornTail>,
+    /// The index of the last purged entry of each group. Only the state store has what such entries did.
+    pub purged: BTreeMap<u64, u64>,
     /// The duration of the recovery.
     pub elapsed: Duration,
 }
@@ -232,6 +234,9 @@ fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verif
         found,
     });
     report.segments = used.len() + 1;
+    let purged =
+        |(id, group): (&u64, &Arc<Group>)| Some((*id, group.view.lock().state().purged?.index));
+    report.purged = groups.iter().filter_map(purged).collect();
     Ok(Verified {
         report,
         directory,

@@ -29,14 +29,24 @@ pub fn describe(settings: &KeyspaceSettings) -> String {
     format!("objectives: {}", objectives.join(", "))
 }
 
+const ONE_PERCENT: u32 = 10_000;
+
 /// Parses a percentage into parts per million. Returns 0 for `none`.
 pub fn availability(text: &str) -> Result<u32, String> {
     if text == "none" {
         return Ok(0);
     }
-    ppm(text.trim_end_matches('%')).ok_or_else(|| {
+    let share = ppm(text.trim_end_matches('%')).ok_or_else(|| {
         "write a percentage above 0 and below 100 with at most four decimals, such as 99.9, or none".to_owned()
-    })
+    })?;
+    // Prometheus writes shares as fractions, and nothing can miss an objective of 0.999 %.
+    if share < ONE_PERCENT && !text.ends_with('%') {
+        let meant = f64::from(share) / 100.0;
+        return Err(format!(
+            "this is a percentage; write {meant} if you mean the fraction, or else {text}%"
+        ));
+    }
+    Ok(share)
 }
 
 /// The value of `--latency`. `None` removes the objective.
@@ -75,6 +85,8 @@ mod tests {
     fn shares_are_exact_and_leave_a_budget() {
         assert_eq!(availability("99.9"), Ok(999_000));
         assert_eq!(availability("99.9999%"), Ok(999_999));
+        assert!(availability("0.999").unwrap_err().contains("write 99.9 "));
+        assert_eq!(availability("0.999%"), Ok(9_990));
         for wrong in ["100", "0", "", "99.99999", "9.99999", "99,9", "-1", "high"] {
             assert!(availability(wrong).is_err(), "{wrong}");
         }

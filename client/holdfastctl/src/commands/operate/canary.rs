@@ -8,6 +8,7 @@
 
 mod calls;
 mod comparison;
+mod health;
 mod leading;
 mod verdict;
 
@@ -19,22 +20,22 @@ use std::{
 use futures_util::future::join_all;
 use holdfast_client::{
     Client,
-    proto::v1::{MemberRole, Node},
+    proto::v1::{self, MemberRole, Node},
 };
 use holdfast_tls::Dialer;
 use tokio::time::{sleep, sleep_until};
 
-use self::verdict::{Clients, Evidence, Leading, Process};
-pub use self::{
+pub use self::verdict::{Finding, Verdict, worst};
+use self::{
     calls::Calls,
-    verdict::{Finding, Verdict, worst},
+    verdict::{Clients, Evidence, Leading, Process},
 };
 use super::{
     metrics::Metrics,
     readiness::{ClusterState, holds, uptime},
     waiting::whole_time,
 };
-use crate::exit::warn;
+use crate::{commands::findings, exit::warn};
 
 /// How long a node gets to answer a question about itself.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -56,8 +57,40 @@ pub struct Canary<'a> {
     pub hash_timeout: Duration,
 }
 
+/// What a canary is compared with, besides the unchanged nodes: itself and the cluster before its restart.
+#[derive(Default)]
+pub struct Before {
+    calls: Calls,
+    findings: Vec<v1::Finding>,
+    /// The checks that it has failed in an earlier roll.
+    failed_checks: Vec<String>,
+}
+
+impl Before {
+    pub async fn ask(
+        client: &Client,
+        dialer: &Dialer,
+        node: &Node,
+        failed_checks: &[String],
+    ) -> Self {
+        // Such a node has had the change already, so its past is no measure.
+        if !failed_checks.is_empty() {
+            return Self {
+                failed_checks: failed_checks.to_vec(),
+                ..Self::default()
+            };
+        }
+        let (calls, findings) = tokio::join!(calls_of(dialer, node), findings::fetch(client));
+        Self {
+            calls: calls.unwrap_or_default(),
+            findings,
+            failed_checks: Vec::new(),
+        }
+    }
+}
+
 /// Returns the calls that a node has handled since its start.
-pub async fn calls_of(dialer: &Dialer, node: &Node) -> Result<Calls, String> {
+async fn calls_of(dialer: &Dialer, node: &Node) -> Result<Calls, String> {
     Ok(Calls::of(&metrics_of(dialer, node).await?))
 }
 
@@ -67,8 +100,8 @@ async fn metrics_of(dialer: &Dialer, node: &Node) -> Result<Metrics, String> {
 }
 
 impl Canary<'_> {
-    /// Watches the node, and judges it. `before` has its calls before the restart.
-    pub async fn judge(&self, before: Calls) -> Vec<Finding> {
+    /// Watches the node, and judges it.
+    pub async fn judge(&self, before: Before) -> Vec<Finding> {
         let (half, own_calls) = (self.time / 2, || calls_of(self.dialer, self.node));
         self.say(&format!("watching its clients for {}", whole_time(half)));
         let (first, elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere_in(half));
@@ -76,10 +109,17 @@ impl Canary<'_> {
         let end = Instant::now() + half;
 
         let replicas = self.compare().await;
+        let mut while_leading = Vec::new();
         let leading = if replicas.values().any(|is_equal| *is_equal == Ok(false)) {
             Leading::NotTried("a node whose data differs must not lead".to_owned())
         } else {
-            self.lead(half, &elsewhere).await
+            let look = async {
+                sleep(half * 3 / 4).await;
+                findings::fetch(self.client).await
+            };
+            let leading;
+            (leading, while_leading) = tokio::join!(self.lead(half, &elsewhere), look);
+            leading
         };
         sleep_until(end.into()).await;
 
@@ -93,19 +133,31 @@ impl Canary<'_> {
         });
         let clients = middle.and_then(|middle| {
             Ok(Clients {
-                before,
+                before: before.calls,
                 elsewhere,
                 halves: [middle.since(&first?), Calls::of(last?).since(&middle)],
             })
         });
-        verdict::judge(&Evidence {
+        let mut checks = verdict::judge(&Evidence {
             process: self.process().await,
             serves_clients: self.node.role() != MemberRole::Arbiter,
             clients,
             quarantines,
             replicas,
             leading,
-        })
+        });
+        let led = self
+            .cluster
+            .keyspace_to_lead(self.node)
+            .map(|it| it.name.as_str());
+        checks.push(health::judge(
+            self.node.id,
+            led,
+            &before.findings,
+            &while_leading,
+        ));
+        verdict::uphold(&mut checks, &before.failed_checks);
+        checks
     }
 
     /// Only compares the node's data. That takes no time from a repair, and moves no leader.

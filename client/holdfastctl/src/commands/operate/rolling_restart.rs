@@ -5,10 +5,12 @@
 //!                      └───────────────┴──────────────────────┴──────────────────────────┴─▶ undo command, stop
 //! ```
 //!
-//! A node is a canary while it brings the change to a keyspace that no canary has held, or none has led.
+//! A node is a canary while it brings the change to a keyspace that no canary has held, or none has led. So is the
+//! first node with clients, and a node that has failed as a canary before.
 
 mod plan;
 mod restart;
+mod verdicts;
 
 use std::{
     collections::BTreeSet,
@@ -21,11 +23,11 @@ use holdfast_client::{Client, ServerKind, proto::v1::Node};
 use holdfast_tls::Dialer;
 
 use self::{
-    plan::{Outcome, Step},
+    plan::{Outcome, Past, Step},
     restart::{NOTHING_MORE, Restart, current},
 };
 use super::{
-    canary::{self, Calls, Canary, Verdict},
+    canary::{self, Before, Canary, Verdict},
     feature::is_unsupported,
     readiness::{ClusterState, require_own_urls},
     slo::require_budgets,
@@ -63,7 +65,7 @@ pub struct RollingRestartArgs {
     /// Also stop if a check of the canary has too little evidence, as with too few requests
     #[arg(long)]
     require_evidence: bool,
-    /// Judge no node as a canary
+    /// Judge no node as a canary. This also clears the bad verdict of an earlier roll on each restarted node
     #[arg(long, conflicts_with_all = ["canary_time", "require_evidence"])]
     no_canary: bool,
     /// Check the cluster and print the order of the nodes, but run no command
@@ -102,6 +104,7 @@ struct Progress {
     /// The groups that a canary has held.
     judged: BTreeSet<u64>,
     had_canary_that_can_lead: bool,
+    had_canary_with_clients: bool,
 }
 
 pub async fn run(
@@ -160,10 +163,12 @@ impl Roll<'_> {
 
     /// Makes the plan, once the cluster can spare its first node.
     async fn plan(&self) -> Result<(Vec<Step>, Progress), Failure> {
+        let past = Past::fetch(&self.client.with_timeout(RECORD_TIMEOUT)).await;
+        let make = |cluster: &ClusterState| plan::make(cluster, &self.args.nodes, &past);
         // A node that is down takes nothing from a quorum, so there is nothing to wait for.
         if let Ok(cluster) = ClusterState::fetch(self.client).await {
             require_own_urls(&cluster.nodes)?;
-            let plan = plan::make(&cluster, &self.args.nodes)?;
+            let plan = make(&cluster)?;
             if plan.iter().any(|step| cluster.is_down(step.node.id)) {
                 return Ok((plan, Progress::default()));
             }
@@ -177,13 +182,17 @@ impl Roll<'_> {
                     known_risks: Some(cluster.risks()),
                     ..Progress::default()
                 };
-                return Ok((plan::make(&cluster, &self.args.nodes)?, progress));
+                let plan = make(&cluster)?;
+                if !self.args.no_canary {
+                    past.check_covered(&cluster, &plan)?;
+                }
+                return Ok((plan, progress));
             }
             Err(problem) => problem,
         };
         // The problem lasts. If it is that of one node, the restart may be its cure.
         if let Ok(cluster) = ClusterState::fetch(self.client).await {
-            let plan = plan::make(&cluster, &self.args.nodes)?;
+            let plan = make(&cluster)?;
             if plan.iter().any(|step| step.is_sick) {
                 return Ok((plan, Progress::default()));
             }
@@ -198,10 +207,10 @@ impl Roll<'_> {
                 self.check_budgets().await?;
             }
             let prepared = async {
-                let calls = canary::calls_of(self.dialer, &step.node);
-                Ok(tokio::join!(calls, self.prepare(step)))
+                let before = Before::ask(self.client, self.dialer, &step.node, &step.failed_checks);
+                Ok(tokio::join!(before, self.prepare(step)))
             };
-            let (calls, restart) = self.unless_signalled(prepared).await?;
+            let (before, restart) = self.unless_signalled(prepared).await?;
             let (label, zone) = (&step.label, &step.node.zone);
             warn(format_args!(
                 "restarting {label} in {zone} ({number} of {count})"
@@ -220,30 +229,25 @@ impl Roll<'_> {
                 if number < sick {
                     return self.check_data(step, &progress).await;
                 }
-                self.check(step, calls.unwrap_or_default(), &mut progress)
-                    .await
+                self.check(step, before, &mut progress).await
             });
             if let Err(failure) = checked.await {
                 self.undo_after(&failure, step).await;
-                let change = match step.outcome {
-                    Outcome::Undone => "was undone",
-                    _ => "was not undone",
+                let what = match step.outcome {
+                    Outcome::Undone => verdicts::WAS_UNDONE,
+                    _ => verdicts::WAS_NOT_UNDONE,
                 };
-                self.record(
-                    step,
-                    format!("stopped the roll, and its change {change}: {failure}"),
-                )
-                .await;
+                self.record(step, format!("{what}: {failure}")).await;
                 return Err(failure);
             }
             step.outcome = Outcome::Passed;
-            let text = match &step.findings[..] {
-                [] => "is back".to_owned(),
-                findings => format!(
-                    "is back; its verdict as a canary is {}",
-                    canary::worst(findings)
-                ),
-            };
+            let mut text = verdicts::IS_BACK.to_owned();
+            if !step.findings.is_empty() {
+                text += &format!(
+                    "; its verdict as a canary is {}",
+                    canary::worst(&step.findings)
+                );
+            }
             self.record(step, text).await;
         }
         Ok(())
@@ -275,7 +279,7 @@ impl Roll<'_> {
     async fn check(
         &self,
         step: &mut Step,
-        before: Calls,
+        before: Before,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
         const WORSE: &str = "the cluster is not healthy; no further node was touched";
@@ -289,7 +293,10 @@ impl Roll<'_> {
             BTreeSet::from_iter(cluster.keyspaces_on(node.id).iter().map(|it| it.group_id));
         let is_first_leader =
             !progress.had_canary_that_can_lead && cluster.keyspace_to_lead(node).is_some();
-        if self.args.no_canary || (groups.is_subset(&progress.judged) && !is_first_leader) {
+        let is_first_with_clients = step.has_clients && !progress.had_canary_with_clients;
+        let is_first =
+            is_first_leader || is_first_with_clients || !groups.is_subset(&progress.judged);
+        if self.args.no_canary || (!is_first && step.failed_checks.is_empty()) {
             return Ok(());
         }
         let canary = self.canary(&cluster, node, &progress.changed, returned_at);
@@ -297,6 +304,7 @@ impl Roll<'_> {
         self.act_on_verdict(step)?;
         progress.judged.extend(groups);
         progress.had_canary_that_can_lead |= is_first_leader;
+        progress.had_canary_with_clients |= step.has_clients;
         // Another node may have failed meanwhile.
         self.until_healthy(Some(risks), Duration::ZERO, WORSE)
             .await

@@ -1,19 +1,15 @@
 //! Prints the backup state of each keyspace, as its leader reports it, and the keyspaces that restores have kept.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use holdfast_backup::time;
-use holdfast_client::{
-    Client,
-    proto::v1::{ActivityResponse, BackupState, KeyspaceActivity},
-};
+use holdfast_client::proto::v1::{ActivityResponse, BackupState, Finding, KeyspaceActivity};
+use holdfast_health::Kind;
 use serde_json::{Value, json};
 
 use super::restores::Restores;
 use crate::{commands::naming, output};
 
-/// The longest time by which a hanging node can delay `status`.
-const TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of distinct backup problems that are printed. The JSON output has all.
 const PROBLEMS_SHOWN: usize = 10;
 
@@ -21,39 +17,18 @@ const PROBLEMS_SHOWN: usize = 10;
 pub(super) struct Backups {
     /// The keyspaces that have data and a leader, each with its backup if the leader makes one.
     states: Vec<(String, Option<BackupState>)>,
+    /// The findings about backups, by keyspace. The empty name stands for the archive as a whole.
+    problems: BTreeMap<String, String>,
     /// The keyspaces that restores have replaced.
     kept: Vec<KeyspaceActivity>,
     pub restores: Restores,
 }
 
-fn problem(state: &BackupState) -> Option<&str> {
-    if !state.error.is_empty() {
-        Some(&state.error)
-    } else if state.is_behind {
-        Some("it is behind")
-    } else {
-        state.is_unverified.then_some("its verification is overdue")
-    }
-}
-
 impl Backups {
-    /// Fetches the backup state, unless the server is etcd. Errors are ignored, because older nodes do not support the
-    /// request.
-    pub async fn ask(client: &Client, is_holdfast: bool) -> Self {
-        if !is_holdfast {
-            return Self::default();
-        }
-        let activity = client.with_timeout(TIMEOUT).activity().await;
-        activity.map(Self::of).unwrap_or_default()
-    }
-
-    fn of(activity: ActivityResponse) -> Self {
-        let restores = Restores::of(&activity);
+    pub fn of(activity: &ActivityResponse, findings: &[Finding]) -> Self {
         let has_backups = activity.nodes.iter().any(|node| node.writes_backups);
-        let (kept, others): (Vec<_>, _) = activity
-            .keyspaces
-            .into_iter()
-            .partition(|it| it.kept_until_ms > 0);
+        let keyspaces = activity.keyspaces.iter().cloned();
+        let (kept, others): (Vec<_>, _) = keyspaces.partition(|it| it.kept_until_ms > 0);
         let states = others
             .into_iter()
             .filter(|_| has_backups)
@@ -61,26 +36,31 @@ impl Backups {
                 let state = keyspace.state.filter(|state| state.revision > 1)?;
                 Some((keyspace.name, state.backup))
             });
+        let is_of_backup =
+            |it: &&Finding| Kind::BackupUnhealthy.is(it) || Kind::BackupBehind.is(it);
+        let problems = findings
+            .iter()
+            .filter(is_of_backup)
+            .filter(|it| it.node_id == 0);
         Self {
             states: states.collect(),
+            problems: problems
+                .map(|it| (it.keyspace.clone(), it.text.clone()))
+                .collect(),
             kept,
-            restores,
+            restores: Restores::of(activity),
         }
     }
 
-    fn states(&self) -> impl Iterator<Item = &BackupState> {
-        self.states.iter().filter_map(|(_, state)| state.as_ref())
-    }
-
-    /// Returns whether a leader reports a backup problem. A backup that has only just started does not count as one.
-    pub fn has_problem(&self) -> bool {
-        self.states().any(|state| problem(state).is_some())
+    fn problem(&self, keyspace: &str) -> Option<&str> {
+        let problem = self.problems.get(keyspace).or(self.problems.get(""));
+        problem.map(String::as_str)
     }
 
     pub fn lines(&self) -> Vec<String> {
         let (mut problems, mut verified_ms) = (BTreeMap::<&str, Vec<String>>::new(), Vec::new());
         for (name, state) in &self.states {
-            let why = match state.as_ref().map(|state| (problem(state), state)) {
+            let why = match state.as_ref().map(|state| (self.problem(name), state)) {
                 None => "its leader has not begun it",
                 Some((Some(problem), _)) => problem,
                 Some((None, state)) if state.verified_at_ms == 0 => "it is not verified yet",
@@ -131,7 +111,7 @@ impl Backups {
                 "lag_ms": state.lag_ms,
                 "verified_at_ms": state.verified_at_ms,
                 "verified_revision": state.verified_revision,
-                "problem": problem(&state),
+                "problem": self.problem(name),
             })
         });
         keyspaces.collect()
@@ -158,9 +138,10 @@ mod tests {
             states,
             ..Backups::default()
         };
-        assert!(!backups.has_problem());
         backups.states.push(("old".into(), Some(state(1, true))));
-        assert!(backups.has_problem());
+        backups
+            .problems
+            .insert("old".into(), "its verification is overdue".into());
         assert_eq!(
             backups.lines(),
             [

@@ -22,10 +22,6 @@ impl Restores {
         Self { recorded, others }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.recorded.is_empty() && self.others.is_empty()
-    }
-
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for restore in &self.recorded {

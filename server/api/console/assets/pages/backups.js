@@ -2,24 +2,28 @@
 
 import { report } from "../api.js";
 import { hasState } from "../cluster.js";
+import { describe, fetchFindings } from "../cluster.js";
 import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
 import { count, duration, plural, time } from "../format.js";
 
 /** @import { Message } from "../api.js" */
 
-/** @param {Message} keyspace @returns {[import("../dom.js").Tone, string]} */
-function state({ state }) {
+/** @param {Message} keyspace @param {Message[]} findings @returns {[import("../dom.js").Tone, string]} */
+function stateOf({ name, state }, findings) {
+  const finding = findings.find((it) => it.keyspace === name) ?? findings.find((it) => !it.keyspace && !it.node_id);
   if (!state) return ["bad", "no leader"];
   if (state.revision === "1") return ["", "empty"];
-  if (state.backup?.error) return ["bad", "failing"];
+  if (finding) return ["bad", finding.label];
   if (!state.backup?.revision) return ["bad", "none"];
-  if (state.backup.is_behind) return ["bad", "behind"];
-  if (state.backup.is_unverified) return ["bad", "not verified"];
   return state.backup.verified_at_ms ? ["good", "good"] : ["warn", "not verified yet"];
 }
 
 /** @param {import("../page.js").Page} page */
 export function backups(page) {
+  /** @type {Message[]} */
+  let findings = [];
+  /** @param {Message} keyspace */
+  const state = (keyspace) => stateOf(keyspace, findings);
   /** @type {Table<Message>} */
   const table = new Table(
     [
@@ -41,12 +45,15 @@ export function backups(page) {
   );
   page.show("Backups", verdict, table.element, note);
   page.repeat(5000, async () => {
-    const { nodes, keyspaces = [] } = await report("activity");
+    const [{ nodes, keyspaces = [] }, all] = await Promise.all([report("activity"), fetchFindings()]);
+    findings = all.filter((it) => it.kind.startsWith("Backup"));
     const { bad = [], warn = [], good = [], "": empty = [] } = Object.groupBy(keyspaces, (it) => state(it)[0]);
     if (!nodes.some((/** @type {Message} */ node) => node.writes_backups)) {
       fill(verdict, notice("warn", "No node writes backups. To start them, set backup.to on every node."));
     } else if (bad.length) {
       fill(verdict, notice("bad", `${plural(bad.length, "keyspace")} without a good backup.`));
+    } else if (findings.length) {
+      fill(verdict, notice("bad", `${describe(findings[0])}.`));
     } else if (warn.length) {
       fill(verdict, notice("warn", `${plural(warn.length, "backup")} not verified yet.`));
     } else {

@@ -43,9 +43,8 @@ export function keyspaces(page) {
   /** @param {Message} it */
   const health = (it) => [
     badge(...cluster.health(it)),
-    cluster.overspent.has(it.name) && [" ", badge("bad", "budget spent")],
+    ...cluster.notices(it).map((notice) => [" ", badge("warn", notice.label)]),
   ];
-  cluster.followBudgets();
   /** @type {Table<Message>} */
   const table = new Table(
     [

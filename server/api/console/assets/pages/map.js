@@ -2,7 +2,7 @@
 
 import { report } from "../api.js";
 import { LiveCharts, MEASURES } from "../charts.js";
-import { Cluster, nodeLink, nodeName, nodeRole } from "../cluster.js";
+import { Cluster, describe, nodeLink, nodeName, nodeRole, toneOf } from "../cluster.js";
 import { badge, button, element, fill, heading, keyspaceLink, link, notice, Table, update } from "../dom.js";
 import { count, duration, micros, plural } from "../format.js";
 import { links } from "./links.js";
@@ -10,6 +10,8 @@ import { links } from "./links.js";
 /** @import { Message } from "../api.js" */
 /** @import { Series } from "../series.js" */
 
+/** The verdict names this many findings. `holdfastctl status --check` has all. */
+const FINDINGS_SHOWN = 3;
 /** With more keyspaces, leaders are drawn as dots. */
 const NAMED_LEADERS_MAX = 40;
 /** The latency from a zone is the mean over this time. */
@@ -89,16 +91,24 @@ class ClusterMap {
     const { cluster } = this;
     const { nodes, keyspaces } = cluster;
     const up = nodes.filter((node) => !cluster.isDown(node.id)).length;
-    const { bad = [], warn = [] } = Object.groupBy(keyspaces, (it) => cluster.health(it)[0]);
-    const atRisk = warn.filter((it) => it.risks).length;
     const all = plural(keyspaces.length, "keyspace");
-    /** @type {import("../cluster.js").State} */
-    let [tone, text] = ["good", `${all} with a leader, and every voter is current.`];
-    if (up < nodes.length) [tone, text] = ["warn", `${all} with a leader.`];
-    if (atRisk) [tone, text] = ["warn", `${count(atRisk)} of ${all} at risk.`];
-    const stopped = Map.groupBy(bad, (it) => (cluster.lacksQuorum(it) ? "a quorum" : "a leader that answers"));
-    const sentences = [...stopped].map(([what, some]) => `${count(some.length)} of ${all} without ${what}.`);
-    if (bad.length) [tone, text] = ["bad", sentences.join(" ")];
+    const byLabel = Map.groupBy(keyspaces, (it) => cluster.health(it)[1]);
+    /** @type {Record<string, string>} */
+    const words = {
+      "no quorum": "without a quorum",
+      "no leader": "without a leader that answers",
+      "at risk": "at risk",
+    };
+    const counted = Object.keys(words).filter((label) => byLabel.has(label));
+    const sentences = counted.map((label) => `${count(byLabel.get(label)?.length)} of ${all} ${words[label]}.`);
+    const findings = cluster.findings.filter((it) => it.severity);
+    // The map itself shows the nodes and zones that are down.
+    const others = findings.filter((it) => !(it.label in words) && !["NodeDown", "ZoneLost"].includes(it.kind));
+    sentences.push(...others.slice(0, FINDINGS_SHOWN).map((it) => `${describe(it)}.`));
+    if (!sentences.length)
+      sentences.push(`${all} with a leader${findings.length ? "" : ", and every voter is current"}.`);
+    const tone = findings.length ? toneOf(findings[0]) : "good";
+    const text = sentences.join(" ");
     return notice(
       tone,
       `${up} of ${plural(nodes.length, "node")} up. ${text}`,
@@ -193,7 +203,8 @@ function whatIf(zone, outlooks) {
 }
 
 /** @param {Cluster} cluster */
-function spentBudgets({ overspent }) {
+function spentBudgets({ findings }) {
+  const overspent = new Set(findings.filter((it) => it.kind === "BudgetSpent").map((it) => it.keyspace));
   const [first] = overspent;
   if (!first) return null;
   const names = overspent.size > 1 ? `${first} and ${count(overspent.size - 1)} more` : first;
@@ -212,7 +223,6 @@ function latestIncident(incident) {
 export function map(page) {
   const outlook = element("div", { ariaLive: "polite" });
   const cluster = new Cluster(page);
-  cluster.followBudgets();
   const charts = new LiveCharts(cluster, [MEASURES.requests, MEASURES.slowest, MEASURES.lag], { onLoad: () => draw() });
   const shown = new ClusterMap(cluster, charts, (zone) =>
     page.attempt(async () => {

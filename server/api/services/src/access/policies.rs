@@ -21,7 +21,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use holdfast_access::{Change, Identity, Policy, Refusal, is_revocation, limits::POLICY_BYTES_MAX};
+use holdfast_access::{Change, Identity, Policy, Refusal, is_revocation};
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_keyspace::{ChangeError, Registry, roster::features};
@@ -29,7 +29,6 @@ use holdfast_proto::metadata::CALLER;
 use holdfast_standing::{Outward, Users};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -393,32 +392,23 @@ impl Policies {
     pub(crate) async fn change(
         &self,
         identity: &Identity,
-        change: &Change,
+        changes: &[Change],
         deadline: Instant,
     ) -> Result<(), Status> {
         loop {
             self.catch_up(deadline).await?;
             let Stored { policy, written_at } = self.stored.borrow().clone();
             policy.check_root(identity).map_err(status::refused)?;
-            if matches!(change, Change::GrantRight { .. }) {
+            if changes
+                .iter()
+                .any(|it| matches!(it, Change::GrantRight { .. }))
+            {
                 self.check_feature(features::RIGHTS, "rights of roles")?;
             }
             let (before, mut record) = (policy.record(), policy.record().clone());
-            change.apply(&mut record).map_err(status::refused)?;
+            Change::apply_all(changes, &mut record).map_err(|(_, why)| status::refused(why))?;
             if (record.revision, record.is_enabled) == (before.revision, before.is_enabled) {
                 return Ok(());
-            }
-            // The size limit applies only to additions, because revoking a permission must always work.
-            let adds = matches!(
-                change,
-                Change::AddUser { .. }
-                    | Change::AddRole { .. }
-                    | Change::GrantRole { .. }
-                    | Change::GrantPermission { .. }
-                    | Change::GrantRight { .. }
-            ) || matches!(change, Change::SetDefaultKeyspace { keyspace, .. } if !keyspace.is_empty());
-            if adds && record.encoded_len() > POLICY_BYTES_MAX {
-                return Err(status::refused(Refusal::PolicyTooLarge));
             }
             let revokes = is_revocation(before, &record);
             let written = self

@@ -1,5 +1,6 @@
 //! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_archiver` does the work.
 
+pub(crate) mod loading;
 mod replay;
 pub(crate) mod restores;
 mod set_aside;
@@ -67,6 +68,17 @@ async fn until_over(
     Err(status::registry(ChangeError::Deletion(name.to_owned())))
 }
 
+/// Fails if the largest record of a backup does not fit into a request.
+pub(crate) fn check_record_size(bytes: u64, request_bytes_max: usize) -> Result<(), String> {
+    // A backup record also stores the key's revisions, so it is slightly larger than the original put.
+    if bytes > request_bytes_max as u64 + limits::RESTORE_RECORD_OVERHEAD_BYTES {
+        return Err(format!(
+            "the backup has a key of {bytes} bytes with its value; raise limits.request_bytes_max, which is {request_bytes_max}"
+        ));
+    }
+    Ok(())
+}
+
 /// Begins the restore of a keyspace that has a replica on this node or does not exist, or switches to its replacement.
 pub(crate) async fn restore(
     context: &Arc<ServiceContext>,
@@ -75,15 +87,11 @@ pub(crate) async fn restore(
     deadline: Instant,
 ) -> Result<RestoreResponse, Status> {
     let bytes_max = context.request_bytes_max() as u64;
-    // A backup record also stores the key's revisions, so it is slightly larger than the original put.
     let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
-    if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
-        return Err(keyspaces::invalid(format_args!(
-            "the backup has a key of {record_bytes_max} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}"
-        )));
-    }
+    check_record_size(record_bytes_max, context.request_bytes_max()).map_err(keyspaces::invalid)?;
     let service = KeyspacesService::new(context.clone());
     until_over(&service, name, deadline).await?;
+    loading::carry_locks(context, name, asked, deadline).await?;
     let cluster = service.cluster();
     let begin = || (context.backups).begin_restore(name, asked, &cluster, deadline);
     let mut begun = begin().await;
@@ -96,6 +104,7 @@ pub(crate) async fn restore(
         keyspace,
         deletes_data,
     } = begun.map_err(not_restored)?;
+    loading::check_space(context, asked, &keyspace).await?;
     until_over(&service, &keyspace.name, deadline).await?;
     Ok(RestoreResponse {
         begun: Some(BeginRestoreResponse {

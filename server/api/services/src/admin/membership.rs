@@ -37,7 +37,9 @@ pub(crate) fn refused(error: MembershipError) -> Status {
             Status::invalid_argument(why)
         }
         MembershipError::Rule(RuleError::NotFound(_)) => Status::not_found(why),
-        MembershipError::NeedsRoot(_) => Status::permission_denied(why),
+        MembershipError::NeedsRoot(_) | MembershipError::LastCopy(_) => {
+            Status::permission_denied(why)
+        }
         MembershipError::Leaderless(_) => status::not_served(error),
         _ => Status::failed_precondition(why),
     }
@@ -161,13 +163,9 @@ impl Membership for MembershipService {
         };
         let identity = &Caller::of(request.extensions()).identity;
         let is_root = self.0.access.policies.known().check_root(identity).is_ok();
-        // The right `operate` must neither keep a member that root removes, nor promote a learner.
-        let may_change = move |present: MemberState| {
-            is_root || matches!(present, MemberState::Active | MemberState::Draining)
-        };
         self.0
             .membership
-            .set_state(id, may_change, state, force, deadline)
+            .set_state(id, is_root, state, force, deadline)
             .await
             .map_err(refused)?;
         Ok(Response::new(DrainMemberResponse {}))
@@ -183,7 +181,7 @@ impl Membership for MembershipService {
         match self
             .0
             .membership
-            .set_state(id, |_| true, MemberState::Leaving, force, deadline)
+            .set_state(id, true, MemberState::Leaving, force, deadline)
             .await
         {
             Err(MembershipError::Rule(RuleError::NotFound(_)))

@@ -5,22 +5,22 @@ mod peer_stream;
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt, future::join_all, stream::BoxStream};
+use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_access::{Mode, Use, UsesKeys};
-use holdfast_detector::State;
-use holdfast_monitor::{Monitor, MonitorError, Peers, limits};
+use holdfast_health::{Facts, judge};
+use holdfast_monitor::{Monitor, MonitorError, limits};
 use holdfast_proto::{
     peer::ActivityQuery,
-    v1::{self, Member, MemoryBudget, NodeActivity, PeersResponse, drills_server, monitor_server},
+    v1::{self, PeersResponse, drills_server, monitor_server},
 };
 use holdfast_store::state::{StateError, View};
 use tonic::{Request, Response, Status};
 
-use super::{keyspaces::invalid, membership, overview};
+use super::{activity::activities, keyspaces::invalid, membership, overview};
 use crate::{
     access::Caller,
     context::{self, ServiceContext},
-    etcd::{kv::large_reads, version},
+    etcd::kv::large_reads,
     status::{self, Reply},
 };
 
@@ -33,31 +33,6 @@ fn refused(error: MonitorError) -> Status {
         MonitorError::Events(error) => membership::refused(error),
         MonitorError::UnknownIncident(_) => Status::not_found(format!("holdfast: {error}")),
         MonitorError::Invalid(_) => invalid(error),
-    }
-}
-
-/// Returns this node's activity report, for a client or for another node.
-pub(crate) async fn own_activity(
-    context: Arc<ServiceContext>,
-    query: ActivityQuery,
-) -> NodeActivity {
-    let activity = context.monitor.own_activity(&query).await;
-    if query.history.is_some() || query.of_client_groups {
-        return activity;
-    }
-    NodeActivity {
-        version: version::HOLDFAST.to_owned(),
-        uptime_ms: context.started.elapsed().as_millis() as u64,
-        watches: context.watches.in_use() as u64,
-        warnings: context.warnings(),
-        memory_limit_bytes: context.config.limits.memory_bytes,
-        memory_budgets: Vec::from(context.config.memory().named().map(|(name, bytes)| {
-            MemoryBudget {
-                name: name.to_owned(),
-                bytes: bytes as u64,
-            }
-        })),
-        ..activity
     }
 }
 
@@ -94,36 +69,6 @@ fn estimate(
     Ok(is_large.then(|| holdfast_mvcc::estimate_sizes(&request.prefix, samples)))
 }
 
-/// Asks all members for their activity, except those that are suspected.
-pub(super) async fn activities(
-    context: &Arc<ServiceContext>,
-    query: ActivityQuery,
-) -> Vec<NodeActivity> {
-    let (roster, reports) = (context.registry.members.now(), context.reporter.report());
-    let ask = async |member: &Member| {
-        let state = reports.iter().find(|it| it.node == member.id);
-        let activity = match state.map(|report| report.state) {
-            _ if member.id == context.config.node.id => {
-                Some(own_activity(context.clone(), query.clone()).await)
-            }
-            Some(State::Suspected(_)) => None,
-            _ => {
-                context
-                    .gossip
-                    .transport
-                    .activity(member.id, query.clone())
-                    .await
-            }
-        };
-        NodeActivity {
-            member: Some(member.clone()),
-            ..activity.unwrap_or_default()
-        }
-    };
-    let asked: Vec<_> = roster.nodes().map(ask).collect();
-    join_all(asked).await
-}
-
 impl MonitorService {
     /// Reads records of the system keyspace, on a thread that may block.
     async fn read<T: Send + 'static>(
@@ -151,6 +96,21 @@ impl monitor_server::Monitor for MonitorService {
     async fn activity(&self, _: Request<v1::ActivityRequest>) -> Reply<v1::ActivityResponse> {
         let nodes = activities(&self.0, ActivityQuery::default()).await;
         Ok(Response::new(self.0.monitor.cluster_activity(nodes)))
+    }
+
+    async fn findings(&self, _: Request<v1::FindingsRequest>) -> Reply<v1::FindingsResponse> {
+        let (overview, nodes, budgets) = tokio::join!(
+            self.0.placement.overview(),
+            activities(&self.0, ActivityQuery::default()),
+            self.read(Monitor::budgets)
+        );
+        let overview = overview.map_err(|error| error.to_string());
+        let findings = judge(Facts {
+            overview: overview.as_ref().map_err(String::as_str),
+            activity: Ok(&self.0.monitor.cluster_activity(nodes)),
+            budgets: &budgets.unwrap_or_default().budgets,
+        });
+        Ok(Response::new(v1::FindingsResponse { findings }))
     }
 
     async fn clients(&self, _: Request<v1::ClientsRequest>) -> Reply<v1::ClientsResponse> {

@@ -10,7 +10,7 @@ use holdfast_proto::{
 };
 use tonic::{Request, Response};
 
-use super::monitor::{Below, activities};
+use super::{activity::activities, monitor::Below};
 use crate::{
     access::Caller,
     context::{self, ServiceContext},

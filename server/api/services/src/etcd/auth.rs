@@ -66,7 +66,7 @@ impl AuthService {
         self.0
             .access
             .policies
-            .change(&caller.identity, &change, deadline)
+            .change(&caller.identity, std::slice::from_ref(&change), deadline)
             .await?;
         Ok(self.header(request))
     }

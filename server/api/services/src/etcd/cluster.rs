@@ -166,7 +166,7 @@ impl Cluster for ClusterService {
         let removed =
             self.context
                 .membership
-                .set_state(id, |_| true, MemberState::Leaving, true, deadline);
+                .set_state(id, true, MemberState::Leaving, true, deadline);
         removed.await.map_err(refused)?;
         // Wait for the replicas to move, because scripts usually stop the node next.
         let mut rosters = self.context.registry.members.subscribe();

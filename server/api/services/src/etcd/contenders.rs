@@ -14,6 +14,7 @@ use holdfast_consensus::{
     group::{Group, GroupError, RetryId},
     watch::{KeyRange, Watch},
 };
+use holdfast_keyspace::replacement::skip_former_revisions;
 use holdfast_locks::{Change, Keyspace, as_in_etcd};
 use holdfast_mvcc::validate;
 use holdfast_proto::{
@@ -169,6 +170,11 @@ impl Queues {
             op: Some(Op::Txn(txn.clone())),
             ..Default::default()
         };
+        if group.raft().shared().is_unwritten() {
+            let registered = context.registry.known().unwrap_or_default();
+            let skipped = skip_former_revisions(&registered, group, step_deadline());
+            skipped.await.map_err(|error| status::group(&error))?;
+        }
         let proposed = group.propose(command, step_deadline()).await;
         let proposed = proposed
             .inspect_err(|_| context.metrics.proposals_failed.inc())

@@ -14,6 +14,7 @@ use std::{sync::Arc, time::Duration};
 use holdfast_access::UsesKeys;
 use holdfast_consensus::group::{Group, Proposed};
 use holdfast_host::cpu_time;
+use holdfast_keyspace::replacement::skip_former_revisions;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{ReadError, Revisions, validate};
 use holdfast_planted::planted;
@@ -72,6 +73,13 @@ impl KvService {
                 return Err(degraded::refusal(&group, &request));
             }
             group.count_write();
+            if group.raft().shared().is_unwritten() {
+                let registered = self.context.registry.known().unwrap_or_default();
+                let skipped = skip_former_revisions(&registered, &group, deadline);
+                Box::pin(skipped)
+                    .await
+                    .map_err(|error| status::group(&error))?;
+            }
         }
         let mut held = self.reads.nothing(owner(&group, &request));
         let has_retry_id;

@@ -9,7 +9,7 @@ use holdfast_backup::time;
 use holdfast_keyspace::{ChangeError, Contents, DEFAULT_GROUP, roster::features};
 use holdfast_proto::{
     registry::FirstRestoreRecord,
-    v1::{LoadRequest, LoadResponse, RestoreRequest, RestoreResponse},
+    v1::{LoadRequest, RestoreRequest, RestoreResponse},
 };
 use holdfast_restore::{
     Addition, Live, LiveKeyspace,
@@ -21,7 +21,10 @@ use tonic::{Code, Status};
 
 use super::Failure;
 use crate::{
-    admin::{backup, membership},
+    admin::{
+        backup::{self, loading::load},
+        membership,
+    },
     context::ServiceContext,
     limits, status,
 };
@@ -65,20 +68,6 @@ async fn restore(
     context
         .call_elsewhere(Rpc::BackupsRestore, name, request, deadline)
         .await
-}
-
-async fn load(
-    context: &ServiceContext,
-    name: &str,
-    request: &LoadRequest,
-    deadline: Instant,
-) -> Result<(), Status> {
-    if context.restores_here(Rpc::BackupsLoad, name) {
-        let loaded = context.backups.load(name, request.clone(), deadline).await;
-        return loaded.map_err(backup::not_restored);
-    }
-    let loaded = context.call_elsewhere::<LoadResponse>(Rpc::BackupsLoad, name, request, deadline);
-    loaded.await.map(drop)
 }
 
 impl Cluster for OwnCluster {
@@ -210,49 +199,48 @@ impl OwnCluster {
         Ok(live)
     }
 
+    /// Makes all additions in one write.
     pub async fn add_users(&self, additions: Vec<Addition>) -> Result<(), Refusal> {
-        for addition in additions {
-            let change = match addition {
-                Addition::Revision { above } => self.0.access.tokens.raise_above(above),
-                Addition::Right { role, right } => Change::GrantRight { role, right },
-                Addition::Role { role } => Change::AddRole { role },
-                Addition::Permission {
-                    role,
-                    keyspace,
-                    permission,
-                } => Change::GrantPermission {
-                    role,
-                    keyspace,
-                    permission,
-                },
-                Addition::User {
-                    user,
-                    password_hash,
-                } => {
-                    let password_hash = String::from_utf8_lossy(&password_hash).into_owned();
-                    Change::AddUser {
-                        user,
-                        password_hash,
-                    }
-                }
-                Addition::DefaultKeyspace { user, keyspace } => {
-                    Change::SetDefaultKeyspace { user, keyspace }
-                }
-                Addition::Grant { user, role } => Change::GrantRole { user, role },
-                Addition::Enable => {
-                    // Every version that can hold its clients knows users, so a node that is down need not confirm it.
-                    let (names, roster) =
-                        ([features::AUTH.to_owned()], self.0.registry.members.now());
-                    let enabled = self.0.membership.enable(&names, &roster, super::deadline());
-                    enabled.await.map_err(membership::refused)?;
-                    Change::Enable
-                }
-            };
-            let policies = &self.0.access.policies;
-            policies
-                .change(&Identity::Node, &change, super::deadline())
-                .await?;
+        let (context, deadline) = (&self.0, super::deadline());
+        if additions.contains(&Addition::Enable) {
+            // Every version that can hold its clients knows users, so a node that is down need not confirm it.
+            let (names, roster) = ([features::AUTH.to_owned()], context.registry.members.now());
+            let enabled = context.membership.enable(&names, &roster, deadline);
+            enabled.await.map_err(membership::refused)?;
         }
-        Ok(())
+        let raise = |above| context.access.tokens.raise_above(above);
+        let changes = Vec::from_iter(additions.into_iter().map(|it| change_for(it, raise)));
+        let policies = &context.access.policies;
+        Ok(policies.change(&Identity::Node, &changes, deadline).await?)
+    }
+}
+
+/// Returns the change that makes an addition. `raise` gives the one for the auth revision.
+pub(super) fn change_for(addition: Addition, raise: impl Fn(u64) -> Change) -> Change {
+    match addition {
+        Addition::Revision { above } => raise(above),
+        Addition::Right { role, right } => Change::GrantRight { role, right },
+        Addition::Role { role } => Change::AddRole { role },
+        Addition::Permission {
+            role,
+            keyspace,
+            permission,
+        } => Change::GrantPermission {
+            role,
+            keyspace,
+            permission,
+        },
+        Addition::User {
+            user,
+            password_hash,
+        } => Change::AddUser {
+            user,
+            password_hash: String::from_utf8_lossy(&password_hash).into_owned(),
+        },
+        Addition::DefaultKeyspace { user, keyspace } => {
+            Change::SetDefaultKeyspace { user, keyspace }
+        }
+        Addition::Grant { user, role } => Change::GrantRole { user, role },
+        Addition::Enable => Change::Enable,
     }
 }

@@ -11,6 +11,8 @@
 pub(crate) mod calls;
 mod changes;
 pub(crate) mod exporter;
+mod families;
+mod keys;
 mod state;
 mod usage;
 
@@ -38,6 +40,7 @@ pub struct Metrics {
     pub(crate) leader_changes: IntCounter,
     pub(crate) health_successes: IntCounter,
     pub(crate) health_failures: IntCounter,
+    ranges: IntCounter,
     round_trips: HistogramVec,
     watch_streams: IntGauge,
 }
@@ -90,6 +93,10 @@ impl Default for Metrics {
             ),
             health_successes: counter("etcd_server_health_success", "Passed probes of /health."),
             health_failures: counter("etcd_server_health_failures", "Failed probes of /health."),
+            ranges: counter(
+                "etcd_mvcc_range_total",
+                "Range calls that this node has received.",
+            ),
             round_trips: register(&registry, HistogramVec::new(round_trips, &["To"])),
             watch_streams: register(
                 &registry,

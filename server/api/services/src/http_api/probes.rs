@@ -8,15 +8,17 @@ use std::{fmt::Write, sync::Arc};
 
 use bytes::Bytes;
 use holdfast_consensus::group::Group;
+use holdfast_health::{Kind, judge_condition};
 use holdfast_keyspace::{DEFAULT, SYSTEM};
 use holdfast_proto::etcdserverpb::{AlarmType, RangeRequest};
-use holdfast_proto::v1::MemberState;
+use holdfast_proto::v1::{Finding, MemberState};
 use http::{Response, StatusCode, request::Parts};
 use serde_json::json;
 use tonic::{Status, body::Body};
 
 use super::{JSON, TEXT, whole};
 use crate::{
+    admin::activity::condition::own_condition,
     context::{Authority, ServiceContext},
     etcd::alarms,
     forward::no_replica::Elsewhere,
@@ -169,20 +171,36 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Returns the alarms of the keyspace, and those of this node, which any local group can supply.
+    /// Returns the findings about this node and the keyspace.
+    fn findings(&self) -> Vec<Finding> {
+        let name = Vec::from_iter(self.name.as_deref().ok());
+        judge_condition(
+            self.context.config.node.id,
+            &own_condition(self.context, &name),
+        )
+    }
+
+    /// Returns whether the alarm CORRUPT is a reason to send this node's clients elsewhere. Another replica that
+    /// differs is none. An alarm that was raised by hand stops all writes.
+    fn is_corrupt(&self, finding: &Finding) -> bool {
+        let stops_writes = || self.refusing_alarms().contains(&AlarmType::Corrupt);
+        Kind::ReplicaDiffers.is(finding)
+            && (finding.node_id == self.context.config.node.id || stops_writes())
+    }
+
+    fn refusing_alarms(&self) -> Vec<AlarmType> {
+        let raised = self
+            .name
+            .iter()
+            .flat_map(|name| alarms::of_keyspace(self.context, name));
+        raised.map(|it| it.alarm()).collect()
+    }
+
+    /// Returns etcd's alarms for which writes through this node fail.
     fn alarms(&self) -> Vec<AlarmType> {
-        let group = self.group.clone();
-        let Some(group) = group.or_else(|| self.context.registry.system()) else {
-            return Vec::new();
-        };
-        // A follower's alarm must not remove its healthy leader from a load balancer.
-        let me = self.context.config.node.id;
-        let mut all = alarms::of_nodes(me, &group);
-        all.retain(|alarm| alarm.member_id == me);
-        if let Ok(name) = &self.name {
-            all.extend(alarms::of_keyspace(self.context, name));
-        }
-        all.iter().map(|alarm| alarm.alarm()).collect()
+        let is_full = self.findings().iter().any(|it| Kind::DiskFull.is(it));
+        let of_disk = is_full.then_some(AlarmType::Nospace);
+        of_disk.into_iter().chain(self.refusing_alarms()).collect()
     }
 
     async fn check(&self, check: Check) -> Result<(), String> {
@@ -201,11 +219,16 @@ impl<'a> Target<'a> {
                 let why = "this node takes no clients: it is starting, or is being removed";
                 serves.await.then_some(()).ok_or_else(|| why.to_owned())
             }
-            // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
-            Check::DataCorruption => match self.context.standing.outward().stays_out_because() {
-                Some(why) => Err(format!("this node stays out: {why}")),
-                None => Ok(()),
-            },
+            Check::DataCorruption => self.findings().iter().try_for_each(|finding| {
+                // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
+                if Kind::NodeStaysOut.is(finding) {
+                    return Err(format!("this node stays out: {}", finding.text));
+                }
+                if self.is_corrupt(finding) {
+                    return Err("alarm activated: CORRUPT".to_owned());
+                }
+                Ok(())
+            }),
         }
     }
 

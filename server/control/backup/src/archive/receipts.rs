@@ -11,6 +11,9 @@
 //! - A repeated upload can leave several receipts for one object.
 //! - A restore needs none of these files to read a history. It uses them to notice that objects are missing.
 
+use std::hash::{BuildHasher, RandomState};
+
+use object_store::PutMode;
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::TryStreamExt;
@@ -103,19 +106,35 @@ impl Receipts {
 }
 
 impl Archive {
-    /// Writes the file that marks the location as an archive, unless it exists.
+    /// Writes the file that marks the location as an archive, unless it exists. Its text differs for each archive.
     pub async fn mark(&self) -> Result<(), Error> {
-        if !self.is_marked().await? {
-            self.store.put(&MARK.into(), PutPayload::new()).await?;
+        if self.read_mark().await?.is_some() {
+            return Ok(());
+        }
+        let (path, text) = (
+            MARK.into(),
+            format!("{:016x}", RandomState::new().hash_one(MARK)),
+        );
+        match self
+            .store
+            .put_opts(&path, text.clone().into(), PutMode::Create.into())
+            .await
+        {
+            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => {}
+            // Some shares cannot create a file only if it is missing.
+            Err(_) => _ = self.store.put(&path, text.into()).await?,
         }
         Ok(())
     }
 
-    /// Returns whether a node has marked the location as an archive. A directory that is not mounted lacks the mark.
-    pub async fn is_marked(&self) -> Result<bool, Error> {
-        match self.store.head(&MARK.into()).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
+    /// Returns the mark, which is empty if an older version has written it. A directory that is not mounted has none.
+    pub async fn read_mark(&self) -> Result<Option<String>, Error> {
+        match self.store.get(&MARK.into()).await {
+            Ok(found) => Ok(Some(format!(
+                "{:.16}",
+                found.bytes().await?.escape_ascii().to_string()
+            ))),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }

@@ -166,10 +166,22 @@ impl<'a> Translation<'a> {
             let text = if is_negative { "0" } else { &value.text };
             self.set("default-bytes-max", text, Some(value));
         }
-        if let Some(value) = self.value("log-format") {
+        let source = self.value("log-format");
+        let format = match source.map_or("json", |it| &it.text) {
+            "json" => "etcd",
+            "console" => "plain",
+            other => other,
+        };
+        self.set("log-format", format, source);
+        if let Some(value) = self.value("log-outputs") {
+            // systemd sends standard error to its journal.
+            let outputs = split(&value.text).map(|it| match it {
+                "default" | "systemd/journal" => "stderr",
+                other => other,
+            });
             self.set(
-                "log-format",
-                value.text.replace("console", "plain"),
+                "log-outputs",
+                Vec::from_iter(outputs).join(","),
                 Some(value),
             );
         }

@@ -77,6 +77,11 @@ pub enum MembershipError {
         "no node can take the place of this one in keyspace {0:?}; add a node first, or use --force"
     )]
     NoSpare(String),
+    /// The named keyspace would be left on one node or in one zone, and the caller may only drain.
+    #[error(
+        "keyspace {0:?} would be left on one node or in one zone, and only root may force that; add a node first"
+    )]
+    LastCopy(String),
     /// The named keyspace has the member's zone as its home or as a failover zone, and only this member can lead there.
     #[error(
         "keyspace {0:?} names the zone of this node in --home or --failover; alter the keyspace first"

@@ -1,5 +1,7 @@
 //! The current state of all members and their replicas, and the checks of whether a member can safely be removed.
 
+use std::collections::BTreeSet;
+
 use holdfast_consensus::raft::NodeId;
 use holdfast_placement::{Health, Observation, Observed, wanted_readers, wanted_voters};
 use holdfast_proto::v1::{
@@ -54,6 +56,25 @@ impl Membership {
             self.registry.read_if_connected(deadline).await;
         }
         self.registry.unreached_by_revocation()
+    }
+}
+
+/// What the caller of a change has accepted for the keyspaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consent {
+    None,
+    /// Each still has copies on two nodes, and in two zones if it had that.
+    FewerVoters,
+    Anything,
+}
+
+impl Consent {
+    pub(super) fn of(force: bool, is_root: bool) -> Self {
+        match (force, is_root) {
+            (false, _) => Self::None,
+            (true, false) => Self::FewerVoters,
+            (true, true) => Self::Anything,
+        }
     }
 }
 
@@ -137,9 +158,14 @@ impl Overview {
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 
-    /// Fails if a keyspace of `node` has no quorum, before or after its replica goes. Without `force`, also fails if a
-    /// keyspace would lose a working voter.
-    pub(super) fn check_can_go(&self, node: NodeId, force: bool) -> Result<(), MembershipError> {
+    /// Fails if a keyspace of `node` has no quorum, before or after its replica goes. Also fails if a keyspace would
+    /// lose more than the caller has accepted. It counts all members that are on their way out, and the spares that
+    /// these rely on.
+    pub(super) fn check_can_go(
+        &self,
+        node: NodeId,
+        consent: Consent,
+    ) -> Result<(), MembershipError> {
         // Only a person can end the loss of a quorum, so this refusal is final.
         for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
             let working = seen.voters.iter().filter(|id| self.is_up(**id)).count();
@@ -158,14 +184,23 @@ impl Overview {
         }
         let cluster = &self.observed.cluster;
         let stays = |id: &NodeId| *id != node && cluster.may_vote(*id);
-        for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
+        for (keyspace, seen) in self.all() {
             let staying: Vec<NodeId> = seen.voters.iter().copied().filter(stays).collect();
-            let is_spare = |id: &&NodeId| {
-                let is_allowed = seen.spec.allows(&cluster.nodes[*id].zone);
-                is_allowed && stays(id) && self.is_up(**id) && !seen.voters.contains(id)
+            let may_step_in = |id: &NodeId| {
+                let is_allowed = cluster
+                    .nodes
+                    .get(id)
+                    .is_some_and(|it| seen.spec.allows(&it.zone));
+                is_allowed && cluster.may_vote(*id) && self.is_up(*id) && !seen.voters.contains(id)
             };
+            let others = cluster.nodes.keys().filter(|id| **id != node);
+            let candidates = Vec::from_iter(others.copied().filter(may_step_in));
             let going = seen.voters.len() - staying.len();
-            let spares = cluster.nodes.keys().filter(is_spare).count().min(going);
+            let spares = candidates.len().min(going);
+            let is_needed_spare = may_step_in(&node) && spares < going;
+            if !seen.voters.contains(&node) && !is_needed_spare {
+                continue;
+            }
             let working = staying.iter().filter(|id| self.is_up(**id)).count() + spares;
             let voters = staying.len() + spares;
             if 2 * working <= voters {
@@ -175,8 +210,17 @@ impl Overview {
                     voters,
                 });
             }
-            if !force && spares < going && self.is_up(node) {
+            if consent == Consent::None && spares < going && self.is_up(node) {
                 return Err(MembershipError::NoSpare(keyspace.name.clone()));
+            }
+            let has_two_zones = |ids: &mut dyn Iterator<Item = &NodeId>| {
+                let zones = ids.filter_map(|id| Some(&cluster.nodes.get(id)?.zone));
+                BTreeSet::from_iter(zones).len() > 1
+            };
+            let loses_second_zone = has_two_zones(&mut seen.voters.iter())
+                && !has_two_zones(&mut staying.iter().chain(&candidates));
+            if consent == Consent::FewerVoters && (voters < 2 || loses_second_zone) {
+                return Err(MembershipError::LastCopy(keyspace.name.clone()));
             }
         }
         Ok(())
@@ -195,7 +239,7 @@ impl Overview {
             return Err(MembershipError::NeededToLead(keyspace.name.clone()));
         }
         match role {
-            MemberRole::Reader => self.check_can_go(node, false),
+            MemberRole::Reader => self.check_can_go(node, Consent::None),
             MemberRole::Full | MemberRole::Arbiter => Ok(()),
         }
     }
@@ -301,7 +345,7 @@ mod tests {
                 cluster.nodes.get_mut(id).unwrap().health = Health::Down { since: cluster.now };
             }
             keyspaces.get_mut(&0).unwrap().leader = leader;
-            overview.check_can_go(node, true)
+            overview.check_can_go(node, Consent::Anything)
         };
         // A leader may not have noticed yet that its quorum is gone.
         for leader in [None, Some(3)] {
@@ -312,6 +356,26 @@ mod tests {
         assert!(matches!(delayed, Err(MembershipError::Leaderless(_))));
         assert!(remove(1, &[1], Some(3)).is_ok());
         assert!(remove(4, &[1, 2], None).is_ok(), "the spare has no vote");
+    }
+
+    #[test]
+    fn a_step_is_judged_together_with_those_under_way() {
+        let after = |leaving: &[NodeId], node, consent| {
+            let mut overview = overview(KeyspaceSettings::default());
+            overview.observed.cluster.excluded.extend(leaving);
+            overview.check_can_go(node, consent)
+        };
+        assert!(after(&[], 4, Consent::None).is_ok());
+        assert!(matches!(
+            after(&[3], 4, Consent::None),
+            Err(MembershipError::NoSpare(_))
+        ));
+        assert!(after(&[3], 4, Consent::FewerVoters).is_ok());
+        assert!(matches!(
+            after(&[3, 4], 2, Consent::FewerVoters),
+            Err(MembershipError::LastCopy(_))
+        ));
+        assert!(after(&[3, 4], 2, Consent::Anything).is_ok());
     }
 
     #[test]

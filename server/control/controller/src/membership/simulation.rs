@@ -189,7 +189,10 @@ impl World {
         let may_go = state == MemberState::Active
             || self
                 .overview()
-                .check_can_go(id, self.rng.random_bool(0.3))
+                .check_can_go(
+                    id,
+                    super::overview::Consent::of(self.rng.random_bool(0.3), true),
+                )
                 .is_ok();
         if may_go && self.groups[&SYSTEM_GROUP].leader.is_some() {
             let _ = changes::set_state(&mut self.roster, id, state);

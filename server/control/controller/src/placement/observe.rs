@@ -88,6 +88,7 @@ impl Observer {
     /// Returns the state of the `wanted` keyspaces that the reports show.
     pub fn combine(&self, wanted: &[&Keyspace], reports: &NodeReports) -> Observed {
         let mut cluster = self.cluster();
+        topology::believe_answers(&mut cluster, reports);
         topology::agree_on_outages(&mut cluster, reports);
         measure(&mut cluster, reports);
         mark_full_disks(&mut cluster, reports);

@@ -64,8 +64,11 @@ pub(crate) fn cluster(
                 health,
             },
         );
-        if member.state() != MemberState::Active {
-            cluster.excluded.insert(member.id);
+        match member.state() {
+            MemberState::Active => {}
+            // As in etcd, a learner has the data before it is promoted, so that it can outlive the voters.
+            MemberState::Learner if config.all_vote => _ = cluster.readers.insert(member.id),
+            _ => _ = cluster.excluded.insert(member.id),
         }
         if member.must_vote {
             cluster.must_vote.insert(member.id);
@@ -89,6 +92,21 @@ pub(super) fn outages(reporter: &Reporter) -> Outages {
     Outages {
         down_ms: ages.collect(),
         reconnecting: reporter.reconnecting(),
+    }
+}
+
+/// Counts a node as healthy if it has answered, and another node that has answered hears it. The fault is then with the
+/// observer, such as a firewall that lets no heartbeat in, and the others may well be a quorum.
+pub(super) fn believe_answers(cluster: &mut Cluster, answers: &BTreeMap<NodeId, PlacedResponse>) {
+    for (id, node) in &mut cluster.nodes {
+        let hears = |(witness, answer): (&NodeId, &PlacedResponse)| {
+            let outages = answer.outages.as_ref();
+            witness != id && outages.is_some_and(|it| !it.down_ms.contains_key(id))
+        };
+        let is_down = matches!(node.health, Health::Down { .. }) && !cluster.excluded.contains(id);
+        if is_down && answers.contains_key(id) && answers.iter().any(hears) {
+            node.health = Health::Healthy;
+        }
     }
 }
 
@@ -117,6 +135,44 @@ pub(super) fn agree_on_outages(cluster: &mut Cluster, answers: &BTreeMap<NodeId,
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_answers_is_down_only_if_no_other_hears_it() {
+        let down = Health::Down {
+            since: Duration::ZERO,
+        };
+        let health = |answers: &[(NodeId, &[NodeId])]| {
+            let node = Node {
+                zone: "a".into(),
+                health: down,
+            };
+            let mut cluster = Cluster {
+                nodes: [(2, node)].into(),
+                ..Cluster::default()
+            };
+            let answers = answers.iter().map(|(id, unheard)| {
+                let outages = Outages {
+                    down_ms: unheard.iter().map(|it| (*it, 1)).collect(),
+                    ..Outages::default()
+                };
+                (
+                    *id,
+                    PlacedResponse {
+                        outages: Some(outages),
+                        ..PlacedResponse::default()
+                    },
+                )
+            });
+            believe_answers(&mut cluster, &answers.collect());
+            cluster.nodes[&2].health
+        };
+        assert_eq!(
+            health(&[(1, &[2, 3]), (2, &[1]), (3, &[1])]),
+            Health::Healthy
+        );
+        assert_eq!(health(&[(1, &[2]), (2, &[]), (3, &[2])]), down);
+        assert_eq!(health(&[(1, &[2]), (3, &[])]), down);
+    }
 
     /// Returns how long node 9 counts as down, if the other nodes report these outage lengths.
     fn agreed_ms(reports: &[Option<u64>]) -> u128 {

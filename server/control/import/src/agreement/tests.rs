@@ -9,8 +9,9 @@ fn offers(ends: [(u64, u64); 3]) -> Vec<Offer> {
             member_id: id,
             members: (1..=3).map(|id| (id, vec![format!("url-{id}")])).collect(),
             learners: BTreeSet::new(),
+            unstarted_voters: 0,
             last: Position { term, index },
-            marks: (4..index).map(|index| (index, 0)).collect(),
+            marks: (4..index.min(10)).map(|index| (index, 0)).collect(),
             state: Ok(index as u32),
         },
         member: Member {
@@ -76,13 +77,33 @@ fn the_newest_log_names_the_founders() {
     );
 }
 
+fn loaders(offers: &[Offer]) -> Vec<bool> {
+    let agreement = agreed(offers);
+    Vec::from_iter(offers.iter().map(|it| agreement.may_load(&it.directory)))
+}
+
 #[test]
-fn one_member_that_has_applied_the_whole_log_is_enough() {
-    let mut all = offers([(2, 20), (2, 20), (2, 10)]);
-    all[1].directory.state = Err("a change of users".to_owned());
-    assert_eq!(agreed(&all).state, 20);
-    all[0].directory.state = all[1].directory.state.clone();
-    all_wait(&all, "Start etcd again");
+fn each_majority_has_a_founder_that_may_load() {
+    let mut all = offers([(2, 21), (2, 20), (2, 10)]);
+    assert_eq!(loaders(&all), [true, true, false]);
+    all[0].directory.state = Err("a change of users".to_owned());
+    all_wait(&all, "a change of users, which only etcd can apply");
+    all[2] = offers([(2, 20); 3]).remove(2);
+    assert_eq!(loaders(&all), [false, true, true]);
+}
+
+#[test]
+fn a_founder_that_may_lack_an_acknowledged_write_never_loads() {
+    let mut copied_earlier = offers([(2, 21), (2, 20), (2, 20)]);
+    copied_earlier[0].directory.marks.insert(21, 0);
+    all_wait(&copied_earlier, "behind the newest");
+
+    // The first founder can have had a majority with two voters whose start is not in its log.
+    let mut all = offers([(2, 21), (2, 20), (2, 20)]);
+    all[0].directory.unstarted_voters = 2;
+    all_wait(&all, "behind the newest");
+    all[0].directory.unstarted_voters = 4;
+    all_wait(&all, "have not recorded their start");
 }
 
 #[test]

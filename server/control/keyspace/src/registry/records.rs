@@ -9,6 +9,7 @@
 //!   registry/next-group      decimal number             the id for the next new group
 //!   registry/dropped/ID      "from ID"                  groups that every node must drop
 //!   registry/ending/NAME     KeyspaceRecord             a dropped or replaced keyspace that a quorum may still serve
+//!   names/NAME               decimal number             a dropped keyspace had this name, and began at this revision
 //!   registry/members         Roster                     the members of the cluster
 //!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
 //!   registry/switches/M/ZONE "off" or "on"              the kill switch of mechanism M; without ZONE, of the cluster
@@ -187,6 +188,7 @@ impl Contents {
                 mod_revision: kv.mod_revision,
                 restored_revision: record.restored_revision,
                 restored_from: record.restored_from,
+                first_revision: record.first_revision,
                 is_staged: record.is_staged,
                 kept_from: record.kept_from,
                 kept_until_ms: record.kept_until_ms,
@@ -270,6 +272,10 @@ pub(crate) fn stored(
     Ok(mvcc::range(&view, published.revisions, &request)?.kvs)
 }
 
+pub(super) fn used_name(name: &str) -> String {
+    format!("names/{name}")
+}
+
 fn key_of(name: &str) -> Bytes {
     Bytes::from(format!("{KEYSPACES}{name}"))
 }
@@ -351,6 +357,7 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
         readers: keyspace.readers.clone(),
         restored_revision: keyspace.restored_revision,
         restored_from: keyspace.restored_from.clone(),
+        first_revision: keyspace.first_revision,
         is_staged: keyspace.is_staged,
         kept_from: keyspace.kept_from.clone(),
         kept_until_ms: keyspace.kept_until_ms,
@@ -443,6 +450,11 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
         delete(alarms_of(id)),
         ending(keyspace),
     ];
+    // The temporary names of a restore never come back.
+    if keyspace.is_backed_up() {
+        let began_at = keyspace.restored_revision.max(keyspace.first_revision);
+        success.push(put(used_name(&keyspace.name), began_at.to_string()));
+    }
     let (mut first, mut last) = (id, id);
     for (start, end) in contents.dropped.ranges() {
         if end + 1 == id {

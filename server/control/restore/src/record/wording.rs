@@ -11,9 +11,11 @@ pub(crate) fn of_archive(location: &str, request: &Request) -> RestoreRecord {
     record(location.trim_end_matches('/'), location, &command, request)
 }
 
-/// Like [`of_archive`], for a file. Its contents count, because a file can be moved or overwritten.
+/// Like [`of_archive`], for a file. Its contents count, because a file can be moved or overwritten. The directories of
+/// etcd's members have no path, and count as one.
 pub(crate) fn of_file(path: &str, backup: &Backup, request: &Request) -> RestoreRecord {
-    let keyspaces = backup.keyspaces.iter().map(|saved| {
+    let keyspaces = backup.keyspaces.iter().filter(|_| !path.is_empty());
+    let keyspaces = keyspaces.map(|saved| {
         let (header, bytes) = (&saved.contents.header, saved.contents.bytes);
         format!("{}/{}/{bytes};", header.revision, header.time_ms)
     });

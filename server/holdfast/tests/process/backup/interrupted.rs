@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     store::Folder,
-    tool::{ctl, keys, put, refused, try_ctl},
+    tool::{ctl, keys, pairs, put, refused, try_ctl},
 };
 use crate::harness::{Cluster, PATIENCE, run, until};
 
@@ -148,7 +148,8 @@ fn a_half_loaded_keyspace_fails_the_check_until_its_restore_is_given_up() {
         let ended = try_ctl(&cluster, "restore --give-up 1").await.unwrap();
         assert_eq!(ended["dropped"], json!(["orders", "default"]));
         assert_eq!(client.keyspaces().await.unwrap().len(), 1);
-        assert_eq!(put(&client, "a", "1").await, 2, "it is empty as before");
+        assert!(pairs(&client).await.is_empty(), "it is empty as before");
+        put(&client, "a", "1").await;
         until_healthy().await;
         request.restore_id = 1;
         let late = orders.restore(request).await.unwrap_err().to_string();

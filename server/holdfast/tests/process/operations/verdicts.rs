@@ -2,10 +2,14 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
+use holdfast_proto::etcdserverpb::{AlarmType, alarm_request::AlarmAction};
 use holdfast_testing::wait::holds_in;
 
 use super::dev::{command, output};
-use crate::harness::{Cluster, PATIENCE, Workdir, run, until};
+use crate::{
+    harness::{Cluster, PATIENCE, Workdir, run, until},
+    http::client::Http,
+};
 
 /// Waits until `holdfastctl` ends with this code and prints `wanted`. Returns all that it has printed.
 async fn until_says(cluster: &Cluster, line: &str, code: i32, wanted: &str) -> String {
@@ -31,6 +35,24 @@ fn a_directory_without_data_is_not_verified() {
             code != 0 && text.contains("not the data directory of a node"),
             "{text}"
         );
+    });
+}
+
+#[test]
+fn the_check_and_the_probe_follow_the_alarm_corrupt() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        for (action, code, status) in [
+            (AlarmAction::Activate, 6, 503),
+            (AlarmAction::Deactivate, 0, 200),
+        ] {
+            client.alarm(action, AlarmType::Corrupt, 1).await.unwrap();
+            let text = until_says(&cluster, "status --check", code, "default").await;
+            assert_eq!(text.contains("CORRUPT"), code != 0, "{text}");
+            let probed = Http::connect(cluster.node(1)).await.get("/readyz").await;
+            assert_eq!(probed.0, status, "{probed:?}");
+        }
     });
 }
 

@@ -66,6 +66,25 @@ fn writes_stay_in_the_keyspace_of_an_endpoint() {
     });
 }
 
+#[test]
+fn the_variable_selects_the_keyspace_of_calls_that_name_none() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let admin = cluster.client(1).await;
+        admin
+            .create_keyspace("orders", Default::default())
+            .await
+            .unwrap();
+        let proxy = Proxy::start_with(&cluster, |it| _ = it.env("HOLDFAST_KEYSPACE", "orders"));
+        let client = proxy.stock_client().connect_lazy().unwrap();
+        client.put("key", "value").await.unwrap();
+        for (keyspace, count) in [("orders", 1), ("default", 0)] {
+            let found = client.keyspace(keyspace).unwrap().get("key").await.unwrap();
+            assert_eq!(found.count, count, "{keyspace}");
+        }
+    });
+}
+
 mod slow {
     use super::*;
 

@@ -342,7 +342,9 @@ mod slow {
             ] {
                 ctl(&cluster, "root", line).await;
             }
-            ctl(&cluster, "own", "compact 2").await;
+            let written = root.keyspace("orders").unwrap().get("k").await.unwrap();
+            let compact = format!("compact {}", written.kvs[0].mod_revision);
+            ctl(&cluster, "own", &compact).await;
             ctl(&cluster, "own", "snapshot save one").await;
             let said = ctl(&cluster, "own", "snapshot save etcd --format etcd").await;
             assert!(said.contains("has no users"), "{said}");

@@ -20,6 +20,7 @@ pub(super) fn offer(config: &Config, flags: &EtcdDirectory, mut directory: Summa
     if flags.is_only_founder {
         directory.members = [(own_id, recorded)].into();
         directory.learners.clear();
+        directory.unstarted_voters = 0;
     }
     Offer {
         directory,

@@ -66,6 +66,16 @@ impl MemberVersions {
         });
     }
 
+    /// Records a version that a member is known to support, unless it has announced one. So a member that is down from
+    /// the start holds no group back.
+    pub fn presume(&self, node: NodeId, version: u32) {
+        self.announced.send_if_modified(|announced| {
+            let is_silent = !announced.contains_key(&node);
+            announced.entry(node).or_insert(version);
+            is_silent
+        });
+    }
+
     /// Returns the highest version that all `members` support. The error lists the members that have announced no
     /// version yet.
     fn common(&self, members: &[NodeId]) -> Result<u32, Vec<NodeId>> {
@@ -160,9 +170,8 @@ impl Group {
     /// version.
     pub(super) fn due(&self) -> Option<Settings> {
         let known = self.version();
-        let leader = self.leadership().borrow().leader;
         let members = self.members();
-        if known >= VERSION || leader != Some(self.node_id) || members.is_empty() {
+        if known >= VERSION || !self.is_led_here() || members.is_empty() {
             return None;
         }
         let common = self.raising.versions.common(&members).ok()?;

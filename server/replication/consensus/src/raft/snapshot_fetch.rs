@@ -162,9 +162,20 @@ mod tests {
         // The position is saved after 16 chunks.
         for (from, count) in [(0, 10), (10, 10), (16, 1_000)] {
             if from == 16 {
-                receiver = SnapshotReceiver::default();
+                drop(receiver);
                 store.close().await.unwrap();
                 store = Arc::new(database.group(1).unwrap());
+                // The thread of the dropped receiver holds the saved chunks until it has ended.
+                let resumed = async {
+                    loop {
+                        let mut restarted = SnapshotReceiver::default();
+                        if restarted.fetch_requests(store.clone(), 1).await[0].next_seq > 0 {
+                            break restarted;
+                        }
+                    }
+                };
+                let patience = std::time::Duration::from_secs(30);
+                receiver = tokio::time::timeout(patience, resumed).await.unwrap();
             }
             let request = receiver.fetch_requests(store.clone(), 1).await.remove(0);
             assert_eq!(request.next_seq, from);

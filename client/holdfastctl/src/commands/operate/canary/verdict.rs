@@ -115,6 +115,18 @@ pub fn judge_data(replicas: &BTreeMap<String, Result<bool, String>>) -> Finding 
     }
 }
 
+/// Keeps each check bad that the node has failed in an earlier roll, unless there is evidence of a cure.
+pub fn uphold(findings: &mut [Finding], failed_checks: &[String]) {
+    for finding in findings {
+        if finding.verdict == Verdict::Unknown && failed_checks.iter().any(|it| it == finding.check)
+        {
+            finding.verdict = Verdict::Bad;
+            finding.evidence +=
+                "; so the verdict of the earlier roll stands, which --no-canary would clear";
+        }
+    }
+}
+
 pub fn worst(findings: &[Finding]) -> Verdict {
     let verdicts = findings.iter().map(|finding| finding.verdict);
     verdicts.max().unwrap_or(Verdict::Unknown)

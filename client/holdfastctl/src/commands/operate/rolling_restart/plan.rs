@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use holdfast_client::proto::v1::Node;
+use holdfast_client::{Client, proto::v1::Node};
 use serde_json::{Value, json};
 
+use super::verdicts::{self, Standing};
 use crate::{
     commands::operate::{
         canary::{Finding, worst},
@@ -24,6 +25,9 @@ pub struct Step {
     pub label: String,
     /// The node was down or sick from the start.
     pub is_sick: bool,
+    pub has_clients: bool,
+    /// The checks that it has failed in an earlier roll, whose change it may still have.
+    pub failed_checks: Vec<String>,
     pub outcome: Outcome,
     /// The time from the start of the command until the node had caught up.
     pub took: Option<Duration>,
@@ -40,9 +44,50 @@ pub enum Outcome {
     Undone,
 }
 
+/// What decides which node is the canary.
+pub struct Past {
+    /// The nodes that clients use.
+    used: BTreeSet<u64>,
+    verdicts: Standing,
+}
+
+impl Past {
+    /// A roll must work without these answers: on an older version, or to regain a quorum.
+    pub async fn fetch(client: &Client) -> Self {
+        let (activity, events) = tokio::join!(client.activity(), client.events(None));
+        let nodes = activity.unwrap_or_default().nodes.into_iter();
+        let used = nodes.filter(|it| it.load.is_some() || it.watches > 0);
+        Self {
+            used: used.filter_map(|it| Some(it.member?.id)).collect(),
+            verdicts: verdicts::standing(events.unwrap_or_default().events),
+        }
+    }
+
+    /// Fails if the plan would change further nodes while one that has failed as a canary is left as it is.
+    pub fn check_covered(&self, cluster: &ClusterState, plan: &[Step]) -> Result<(), Failure> {
+        let mut names = cluster.nodes.iter().map(|node| cluster.name(node.id));
+        let is_left = |name: &String| {
+            self.verdicts.contains_key(name) && plan.iter().all(|it| it.name != *name)
+        };
+        // A sick node can always be restarted.
+        match names
+            .find(is_left)
+            .filter(|_| !plan.iter().all(|it| it.is_sick))
+        {
+            None => Ok(()),
+            Some(name) => Err(Failure::Stopped(
+                Code::AtRisk,
+                format!(
+                    "{name} has failed as a canary, and has not passed since; add it to --nodes, or pass --no-canary"
+                ),
+            )),
+        }
+    }
+}
+
 /// Returns the restart plan: the nodes in `chosen`, or all if it is empty, sorted by zone. Sick nodes come first,
-/// and then one that can lead.
-pub fn make(cluster: &ClusterState, chosen: &[String]) -> Result<Vec<Step>, Failure> {
+/// and then the canary. That is one that has failed before, or else one that can lead and has clients.
+pub fn make(cluster: &ClusterState, chosen: &[String], past: &Past) -> Result<Vec<Step>, Failure> {
     let mut ids = BTreeSet::new();
     for text in chosen {
         let id = match &cluster.members {
@@ -56,14 +101,22 @@ pub fn make(cluster: &ClusterState, chosen: &[String]) -> Result<Vec<Step>, Fail
     let mut nodes = cluster.nodes.clone();
     nodes.retain(|node| chosen.is_empty() || ids.contains(&node.id));
     nodes.sort_by(|one, other| (&one.zone, one.id).cmp(&(&other.zone, other.id)));
-    let can_lead = nodes
-        .iter()
-        .find(|node| cluster.keyspace_to_lead(node).is_some());
-    let canary = can_lead.map(|node| node.id);
+    let failed_checks = |node: &Node| past.verdicts.get(&cluster.name(node.id)).cloned();
+    let canary = nodes.iter().min_by_key(|node| {
+        let cannot_lead = cluster.keyspace_to_lead(node).is_none();
+        (
+            failed_checks(node).is_none(),
+            cannot_lead,
+            !past.used.contains(&node.id),
+        )
+    });
+    let canary = canary.map(|node| node.id);
     let is_sick = |node: &Node| cluster.is_down(node.id) || cluster.is_the_only_problem(node.id);
     nodes.sort_by_key(|node| (!is_sick(node), Some(node.id) != canary));
     let step = |node: Node| Step {
         is_sick: is_sick(&node),
+        has_clients: past.used.contains(&node.id),
+        failed_checks: failed_checks(&node).unwrap_or_default(),
         name: cluster.name(node.id),
         label: cluster.label(node.id),
         node,

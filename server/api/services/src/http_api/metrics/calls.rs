@@ -9,6 +9,7 @@ use std::{
 };
 
 use holdfast_monitor::traces::Span;
+use holdfast_rpcs::Rpc;
 use http::{Request, Response};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, exponential_buckets,
@@ -38,6 +39,8 @@ pub(crate) struct Calls {
 struct Method {
     labels: [String; 3],
     role: Role,
+    /// The call waits for another client, so its time says nothing about the node. etcd's alert would call it slow.
+    waits_in_queue: bool,
     started: IntCounter,
     /// Series are created at their first use, because most pairs of method and code never occur.
     handled: [OnceLock<IntCounter>; CODES.len()],
@@ -84,6 +87,10 @@ impl Calls {
                 let counters = Method {
                     labels: labels.map(str::to_owned),
                     role: Role::of(&path),
+                    waits_in_queue: matches!(
+                        Rpc::from_path(&path),
+                        Some(Rpc::Lock | Rpc::ElectionCampaign)
+                    ),
                     started: started.with_label_values(&labels),
                     handled: Default::default(),
                     seconds: OnceLock::new(),
@@ -108,6 +115,9 @@ impl Calls {
         let path = request.uri().path();
         let (_, method) = self.methods.iter().find(|(known, _)| known == path)?;
         method.started.inc();
+        if method.role == Role::Read {
+            context.metrics.ranges.inc();
+        }
         Some(Call {
             method: method.clone(),
             began: Instant::now(),
@@ -161,9 +171,13 @@ impl Drop for Call {
         let method = &self.method;
         method.handled(self.code).inc();
         let create = || method.all_seconds.with_label_values(&method.labels);
-        let seconds = method.seconds.get_or_init(create);
         let took = self.began.elapsed();
-        seconds.observe(took.as_secs_f64());
+        if !method.waits_in_queue {
+            method
+                .seconds
+                .get_or_init(create)
+                .observe(took.as_secs_f64());
+        }
         self.usage.end(self.code, took);
     }
 }

@@ -13,17 +13,12 @@ use std::{
 
 use holdfast_consensus::group::Group;
 use holdfast_detector::State;
-use holdfast_host::Durations;
 use holdfast_keyspace::{DEFAULT, SYSTEM};
 use holdfast_proto::v1::ReplicaCopy;
 use holdfast_transport::traffic::Traffic;
-use prometheus::{
-    CounterVec, GaugeVec, Opts,
-    core::Collector,
-    proto::{MetricFamily, MetricType},
-};
+use prometheus::{CounterVec, Opts, core::Collector, proto::MetricFamily};
 
-use super::VALID;
+use super::{VALID, families::Families};
 use crate::{context::ServiceContext, etcd::version, limits};
 
 /// The current metric values of one replica.
@@ -190,45 +185,6 @@ const GAUGES: &[Gauge] = &[
     ),
 ];
 
-#[derive(Default)]
-struct Families(Vec<MetricFamily>);
-
-impl Families {
-    /// Adds a gauge with one series for each set of label values.
-    fn gauges<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        labels: [&str; N],
-        series: impl IntoIterator<Item = ([String; N], f64)>,
-    ) {
-        let gauges = GaugeVec::new(Opts::new(name, help), &labels).expect(VALID);
-        for (labels, value) in series {
-            gauges.with_label_values(&labels).set(value);
-        }
-        self.0.extend(gauges.collect());
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: Option<f64>) {
-        self.gauges(name, help, [], value.map(|value| ([], value)));
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: f64) {
-        let counter = CounterVec::new(Opts::new(name, help), &[]).expect(VALID);
-        counter.with_label_values::<&str>(&[]).inc_by(value);
-        self.0.extend(counter.collect());
-    }
-
-    fn histogram(&mut self, name: &str, help: &str, durations: &Durations) {
-        let mut family = MetricFamily::default();
-        family.set_name(name.to_owned());
-        family.set_help(help.to_owned());
-        family.set_field_type(MetricType::HISTOGRAM);
-        family.set_metric(vec![durations.metric()]);
-        self.0.push(family);
-    }
-}
-
 /// Reads the current values of the node's state metrics. May block on the disk.
 pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     let mut families = Families::default();
@@ -281,6 +237,9 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     );
     if let Some(group) = groups.first() {
         storage(&mut families, group);
+    }
+    if let Some(group) = context.keyspaces.by_name(DEFAULT) {
+        super::keys::collect(&mut families, &group);
     }
     node(&mut families, context);
     traffic(&mut families, context);
@@ -424,6 +383,9 @@ fn backups(families: &mut Families, context: &ServiceContext) {
         ["keyspace"],
         (archived.iter()).map(|it| ([it.keyspace.clone()], it.verified_at_ms as f64 / 1e3)),
     );
+    let help = "Always 1. Nodes that share their backup directory have the same mark.";
+    let mark = context.backups.archive_mark().map(|it| ([it], 1.0));
+    families.gauges("holdfast_backup_archive_info", help, ["mark"], mark);
     if let Some(failures) = context.backups.failures() {
         let help = "Failed attempts to write, verify or prune backups.";
         families.counter("holdfast_backup_failures_total", help, failures as f64);

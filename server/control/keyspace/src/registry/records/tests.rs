@@ -101,6 +101,7 @@ fn dropped_groups_with_consecutive_ids_share_one_record() {
         let contents = read(&records);
         assert!(contents.dropped.ranges().eq(ranges.iter().copied()));
         assert_eq!(contents.ending["orders"].group, group_id);
-        assert_eq!(records.len(), ranges.len() + 1, "{records:?}");
+        // The two others are for the name: that it is ending, and that it was used.
+        assert_eq!(records.len(), ranges.len() + 2, "{records:?}");
     }
 }

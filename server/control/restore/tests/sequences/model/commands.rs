@@ -205,6 +205,11 @@ impl<S: System> Player<'_, S> {
             ..Command::default()
         };
         let told = self.carry_out(cluster, &mut command, None).await?;
+        let names = kept.iter().map(|name| (cluster, name.clone()));
+        if told.is_none() && names.clone().all(|it| self.undone.contains(&it)) {
+            return Ok(());
+        }
+        self.undone.extend(names);
         let told = told.ok_or("a restore cannot be undone")?;
         let after = self.system.look(cluster).await;
         self.judge(cluster, &command).undo(kept, &told, &after)?;

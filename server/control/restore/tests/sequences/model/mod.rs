@@ -38,6 +38,7 @@ pub async fn play(system: &mut impl System, seed: u64) -> Result<Tally, String> 
         moments: Vec::new(),
         diary: Vec::new(),
         tally: Tally::default(),
+        undone: Default::default(),
     };
     // Encryption is most of the cost of a sequence, so only some have it.
     if player.rng.random_bool(0.15) {
@@ -68,6 +69,8 @@ struct Player<'a, S> {
     moments: Vec<Moment>,
     diary: Vec<String>,
     tally: Tally,
+    /// The kept keyspaces that each cluster has brought back. Only a repeat may be refused.
+    undone: std::collections::BTreeSet<(usize, String)>,
 }
 
 impl<S: System> Player<'_, S> {

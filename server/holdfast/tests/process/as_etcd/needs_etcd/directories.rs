@@ -395,7 +395,9 @@ mod clusters {
                 assert_eq!(hashes(&machine.path(dir, "etcd-member-1")), before);
             }
             all[0].until_lists(&all).await;
-            all[1].until_logged(dir, r#"memory_limit="256 MiB""#).await;
+            all[1]
+                .until_logged(dir, r#""memory_limit":"256 MiB""#)
+                .await;
         });
     }
 

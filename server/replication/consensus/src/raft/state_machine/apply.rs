@@ -4,7 +4,7 @@
 use std::{io, sync::atomic::Ordering, vec};
 
 use holdfast_mvcc::{self as mvcc, Asker};
-use holdfast_proto::command::{Answer, Command};
+use holdfast_proto::command::{Answer, Command, command::Op};
 use holdfast_store::state::StateError;
 use openraft::{EntryPayload, storage::EntryResponder};
 use prost::Message;
@@ -53,6 +53,9 @@ impl GroupStateMachine {
             }
             let mut answers = Vec::with_capacity(commands.len());
             for (position, command) in commands.into_iter().enumerate() {
+                if matches!(command.op, Some(Op::Txn(_))) {
+                    self.shared.applied.txns.fetch_add(1, Ordering::Relaxed);
+                }
                 let ticket = command.ticket;
                 let is_own = ticket.is_some_and(|it| self.shared.awaited.has_issued(&it));
                 let asker = long_answer::asker(ticket, is_own, responder.is_some());
@@ -171,6 +174,15 @@ impl GroupStateMachine {
         self.shared
             .detachments
             .fetch_add(detached, Ordering::Relaxed);
+        for is_deletion in writes.iter().filter_map(mvcc::is_deletion_event) {
+            let applied = &self.shared.applied;
+            let count = if is_deletion {
+                &applied.deletes
+            } else {
+                &applied.puts
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
         let store = &self.shared.store;
         self.shared.leases.around(writes, |all| store.write(all))
     }

@@ -19,6 +19,17 @@ use tokio::sync::watch;
 
 use crate::raft::{awaited::Awaited, lease_observer::LeaseObserver, type_config::LogId};
 
+/// What a replica has applied since it started.
+#[derive(Default)]
+pub struct AppliedCounts {
+    /// Keys that were put, also by transactions.
+    pub puts: AtomicU64,
+    /// Keys that were deleted, also by the end of a lease.
+    pub deletes: AtomicU64,
+    /// Transactions, whichever branch they took.
+    pub txns: AtomicU64,
+}
+
 /// The applied position of a group that is visible to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
@@ -84,6 +95,8 @@ pub struct SharedState {
     /// pinned revision.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(super) snapshots_installed: AtomicU64,
+    /// For the metrics.
+    pub applied: AppliedCounts,
     /// The number of keys that have left a lease since garbage collection last looked.
     pub(crate) detachments: AtomicUsize,
     /// Reports granted and ended leases to the lease table while this node is the leader.
@@ -104,6 +117,7 @@ impl SharedState {
             published: watch::Sender::new(published),
             pins: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
+            applied: AppliedCounts::default(),
             detachments: AtomicUsize::new(0),
             leases: LeaseObserver::default(),
             awaited: Awaited::new(),
@@ -187,6 +201,11 @@ impl SharedState {
     /// Returns the state store that holds the group's applied state.
     pub fn store(&self) -> &StateStore {
         &self.store
+    }
+
+    /// Returns whether the keyspace has never been written, as far as this replica has applied.
+    pub fn is_unwritten(&self) -> bool {
+        self.published.borrow().revisions.current == 1
     }
 
     /// Returns the number of snapshots from other nodes that were installed since the group started.

@@ -1,0 +1,186 @@
+use holdfast_proto::v1::{
+    BackupState, KeyspaceActivity, KeyspaceAlarm, KeyspaceSettings, KeyspaceState, Member,
+    NodeActivity, NodeCondition, NodeHealth, PlacedKeyspace, PlacedNode, UnfinishedRestore,
+};
+
+use super::{Kind::*, *};
+
+/// The reports of three healthy nodes in two zones, with one keyspace that is backed up.
+struct Cluster {
+    overview: OverviewResponse,
+    activity: ActivityResponse,
+    budget: Budget,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let placed = |(id, zone): (u64, &str)| PlacedNode {
+            id,
+            zone: zone.to_owned(),
+            health: NodeHealth::Healthy.into(),
+            ..Default::default()
+        };
+        let report = |id| NodeActivity {
+            member: Some(Member {
+                id,
+                ..Default::default()
+            }),
+            has_answered: true,
+            condition: Some(NodeCondition {
+                archive_mark: Some("share".into()),
+                certificate_seconds: [("node.pem".into(), 30 * 24 * 3600)].into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let keyspace = KeyspaceActivity {
+            name: "orders".into(),
+            settings: Some(KeyspaceSettings {
+                bytes_max: 1000,
+                ..Default::default()
+            }),
+            state: Some(KeyspaceState {
+                backup: Some(BackupState::default()),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        Self {
+            overview: OverviewResponse {
+                nodes: [(1, "a"), (2, "a"), (3, "b")].map(placed).into(),
+                keyspaces: vec![PlacedKeyspace {
+                    leader: 1,
+                    ..Default::default()
+                }],
+                ..Default::default()
+            },
+            activity: ActivityResponse {
+                nodes: [1, 2, 3].map(report).into(),
+                keyspaces: vec![keyspace],
+                restores: Vec::new(),
+            },
+            budget: Budget::default(),
+        }
+    }
+
+    fn condition(&mut self) -> &mut NodeCondition {
+        self.activity.nodes[0].condition.as_mut().unwrap()
+    }
+
+    fn state(&mut self) -> &mut KeyspaceState {
+        self.activity.keyspaces[0].state.as_mut().unwrap()
+    }
+
+    fn backup(&mut self) -> &mut BackupState {
+        self.state().backup.as_mut().unwrap()
+    }
+
+    fn kill(&mut self, at: usize) {
+        self.overview.nodes[at].set_health(NodeHealth::Down);
+        self.activity.nodes[at].has_answered = false;
+    }
+
+    fn facts(&self) -> Facts<'_> {
+        Facts {
+            overview: Ok(&self.overview),
+            activity: Ok(&self.activity),
+            budgets: std::slice::from_ref(&self.budget),
+        }
+    }
+}
+
+fn corrupt() -> KeyspaceAlarm {
+    KeyspaceAlarm {
+        is_corrupt: true,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn each_fact_causes_exactly_its_findings() {
+    type Row = (fn(&mut Cluster), &'static [Kind]);
+    #[rustfmt::skip]
+    let rows: &[Row] = &[
+        (|_| {}, &[]),
+        (|it| it.kill(0), &[NodeDown]),
+        (|it| it.kill(2), &[ZoneLost, NodeDown]),
+        (|it| it.activity.nodes[1].has_answered = false, &[Unknown]),
+        (|it| it.overview.keyspaces[0].risks.push("sick voters: 2".into()), &[KeyspaceAtRisk]),
+        (|it| it.overview.keyspaces[0].risks.push("no quorum: 1 of 3".into()), &[KeyspaceDown]),
+        (|it| it.condition().stays_out_because.push('x'), &[NodeStaysOut]),
+        (|it| it.condition().is_disk_full = true, &[DiskFull]),
+        (|it| it.condition().faults.push("x".into()), &[NodeFaulty]),
+        (|it| it.condition().alarms = vec![corrupt(), corrupt()], &[ReplicaDiffers]),
+        (|it| it.condition().alarms.push(KeyspaceAlarm::default()), &[KeyspaceAtRisk]),
+        (|it| _ = it.condition().stopped_replicas.insert("orders".into(), "x".into()), &[KeyspaceAtRisk]),
+        (|it| _ = it.condition().certificate_seconds.insert("ca.pem".into(), 60), &[CertificateExpiring]),
+        (|it| _ = it.condition().certificate_seconds.insert("ca.pem".into(), -1), &[CertificateExpiring]),
+        (|it| it.condition().backup_problems.push("x".into()), &[BackupUnhealthy]),
+        (|it| it.condition().archive_mark = Some("local".into()), &[BackupUnhealthy]),
+        (|it| it.activity.nodes[0].sync_us = 300_000, &[DiskSlow]),
+        (|it| it.activity.nodes[0].warnings.push("x".into()), &[NodeWarns]),
+        (|it| it.backup().error.push('x'), &[BackupUnhealthy]),
+        (|it| it.backup().is_unverified = true, &[BackupUnhealthy]),
+        (|it| it.backup().is_behind = true, &[BackupBehind]),
+        (|it| it.activity.restores.push(UnfinishedRestore::default()), &[RestoreUnfinished]),
+        (|it| it.state().bytes = 900, &[QuotaNearlyFull]),
+        (|it| (it.state().bytes, it.activity.keyspaces[0].kept_until_ms) = (900, 1), &[]),
+        (|it| it.budget.is_spent = true, &[BudgetSpent]),
+        (|it| it.budget.burn_rate_5m = 20.0, &[]),
+        (|it| (it.budget.burn_rate_5m, it.budget.burn_rate_1h) = (20.0, 20.0), &[BudgetBurningFast]),
+    ];
+    for (row, (change, expected)) in rows.iter().enumerate() {
+        let mut cluster = Cluster::new();
+        change(&mut cluster);
+        let found = judge(cluster.facts()).into_iter().map(|it| it.kind);
+        assert_eq!(
+            Vec::from_iter(found),
+            Vec::from_iter(expected.iter().map(|it| it.name())),
+            "row {row}"
+        );
+    }
+}
+
+#[test]
+fn a_verdict_is_good_only_if_every_report_has_arrived() {
+    let mut cluster = Cluster::new();
+    let verdict = |facts| Verdict::of(&judge(facts));
+    let facts = cluster.facts();
+    assert_eq!(verdict(facts), Verdict::Good);
+    assert_eq!(
+        verdict(Facts {
+            overview: Err("late"),
+            ..facts
+        }),
+        Verdict::Unknown
+    );
+    assert_eq!(
+        verdict(Facts {
+            activity: Err("late"),
+            ..facts
+        }),
+        Verdict::Unknown
+    );
+    cluster.kill(0);
+    let facts = Facts {
+        activity: Err("late"),
+        ..cluster.facts()
+    };
+    assert_eq!(Verdict::of(&judge(facts)), Verdict::Bad);
+}
+
+#[test]
+fn hashes_pass_only_if_each_member_has_given_the_same() {
+    let hash = |hash, compact_revision| {
+        Ok(holdfast_proto::etcdserverpb::HashKvResponse {
+            hash,
+            compact_revision,
+            ..Default::default()
+        })
+    };
+    let verdict = |second| Verdict::of(&judge_hashes(&[(1, hash(7, 0)), (2, second)]));
+    assert_eq!(verdict(hash(7, 0)), Verdict::Good);
+    assert_eq!(verdict(hash(8, 0)), Verdict::Bad);
+    assert_eq!(verdict(hash(8, 5)), Verdict::Unknown);
+    assert_eq!(verdict(Err("down".into())), Verdict::Unknown);
+}

@@ -1,0 +1,68 @@
+//! A restore or a drop takes back no promise: no lock is freed early, no write is lost, and no revision comes twice.
+
+use holdfast_client::Client;
+
+use super::tool::{ctl, pairs, put, try_ctl};
+use crate::{
+    crashes::steps::until_ok,
+    harness::{Cluster, run},
+};
+
+/// Saves `default`, runs `meanwhile`, and restores the saved state in place. Returns the id of the restore.
+async fn go_back(cluster: &Cluster, meanwhile: impl AsyncFnOnce(&Client)) -> String {
+    let client = cluster.client(1).await;
+    put(&client, "a", "1").await;
+    ctl(cluster, "snapshot save old").await;
+    meanwhile(&client).await;
+    let restored = try_ctl(cluster, "snapshot restore old --replace").await;
+    restored.unwrap()["restore_id"].to_string().replace('"', "")
+}
+
+#[test]
+fn a_repeated_undo_keeps_the_writes_after_the_first() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let id = go_back(&cluster, async |client| _ = put(client, "b", "1").await).await;
+        let undo = format!("restore --undo {id}");
+        try_ctl(&cluster, &undo).await.unwrap();
+        let client = cluster.client(1).await;
+        put(&client, "c", "1").await;
+        try_ctl(&cluster, &undo).await.unwrap_err();
+        assert_eq!(pairs(&client).await, ["a=1", "b=1", "c=1"]);
+    });
+}
+
+#[test]
+fn a_lock_that_was_taken_after_the_backup_stays_taken() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let key = "job/2a";
+        go_back(&cluster, async |client| {
+            client.lease_grant(600).id(0x2a).await.unwrap();
+            client.put(key, "").lease(0x2a).await.unwrap();
+        })
+        .await;
+        assert_eq!(pairs(&cluster.client(1).await).await, ["a=1", "job/2a="]);
+    });
+}
+
+#[test]
+fn a_keyspace_with_the_name_of_a_dropped_one_repeats_no_revision() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        let orders = client.keyspace("orders").unwrap();
+        let mut seen = 0;
+        for _ in 0..3 {
+            let create = async || client.create_keyspace("orders", Default::default()).await;
+            until_ok("the name is free", create).await;
+            let revision = put(&orders, "a", "1").await;
+            assert!(revision > seen, "{revision} after {seen}");
+            seen = put(&orders, "a", "2").await;
+            client
+                .drop_keyspace("orders", "orders", true)
+                .await
+                .unwrap();
+        }
+    });
+}
