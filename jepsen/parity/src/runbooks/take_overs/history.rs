@@ -17,7 +17,7 @@ use crate::runbooks::{
 
 /// A key whose write etcd has never answered. It may exist or not.
 const UNANSWERED: &str = "unanswered";
-const SHORT_CALL: &str = "--command-timeout 1s --dial-timeout 1s";
+const SHORT_CALL: &str = "--command-timeout 1s";
 
 /// What a store must keep.
 #[derive(Debug, Default, PartialEq)]
