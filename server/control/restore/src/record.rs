@@ -100,12 +100,12 @@ pub(crate) fn check_not_undone(
     undo: &RestoreRecord,
     live: &Live,
 ) -> Result<(), Error> {
+    // Only the last run counts. If it was interrupted, the repeat continues it.
+    let last = log.restores.iter().rfind(|old| old.request == undo.request);
     let is_in_place = |old: &&RestoreRecord| {
-        old.state() == State::Done
-            && old.request == undo.request
-            && old.steps.iter().all(|it| is_done(it, live))
+        old.state() == State::Done && old.steps.iter().all(|it| is_done(it, live))
     };
-    match log.restores.iter().rfind(is_in_place) {
+    match last.filter(is_in_place) {
         None => Ok(()),
         Some(old) => Err(Error::Refused(format!(
             "this undo was already done, as restore {}; nothing was changed",
