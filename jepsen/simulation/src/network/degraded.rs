@@ -37,7 +37,7 @@ impl Process {
             let answer = tokio::select! {
                 biased;
                 answer = passed => answer,
-                () = self.reporter.suspected(node) => return Err(GroupError::LeaderLost),
+                () = self.reporter.out_of_reach(node) => return Err(GroupError::LeaderLost),
                 () = sleep_until(deadline.into()) => return Err(GroupError::TimedOut),
             };
             match answer {
@@ -62,7 +62,7 @@ impl Process {
         let status = self.group.status();
         let mut reports = self.reporter.report();
         reports.retain(|it| it.node != self.id.node && status.voters.contains(&it.node));
-        reports.retain(|it| !matches!(it.state, State::Suspected(_)));
+        reports.retain(|it| it.can_be_called);
         reports.retain(|it| !self.group.elector().is_blocked_from(it.node));
         reports.sort_by_key(|it| {
             let leads = status.leadership.leader == Some(it.node);

@@ -116,8 +116,8 @@ impl Kind {
     }
 }
 
-/// Sorts replicas for forwarding: by health, then the leader first, then by round-trip time. Suspected nodes are left
-/// out.
+/// Sorts replicas for forwarding: by health, then the leader first, then by round-trip time. Nodes that cannot be
+/// called are left out.
 fn order(replicas: &[NodeId], leader: Option<NodeId>, reports: &[Report]) -> Vec<NodeId> {
     let candidates = replicas.iter().filter_map(|node| {
         let report = reports.iter().find(|report| report.node == *node)?;
@@ -125,6 +125,7 @@ fn order(replicas: &[NodeId], leader: Option<NodeId>, reports: &[Report]) -> Vec
             State::Alive => 0,
             State::Sick(_) => 1,
             State::NotMet => 2,
+            State::Suspected(_) if report.can_be_called => 3,
             State::Suspected(_) => return None,
         };
         let distance = report.round_trip.unwrap_or(Duration::MAX);
@@ -330,7 +331,7 @@ impl ServiceContext {
 
     /// Waits until the answer of `node` is no longer worth waiting for.
     async fn given_up(&self, node: NodeId, may_repeat: bool) {
-        self.reporter.suspected(node).await;
+        self.reporter.out_of_reach(node).await;
         let is_gone = |it: &Report| it.node == node && it.state == State::Suspected(Evidence::Gone);
         if !may_repeat && self.reporter.report().iter().any(is_gone) {
             tokio::time::sleep(limits::LAST_ANSWER_WAIT_MAX).await;
@@ -383,7 +384,7 @@ impl ServiceContext {
         )
     }
 
-    /// Returns the other nodes with a replica, nearest first. Suspected nodes are left out.
+    /// Returns the other nodes with a replica, nearest first, if they can be called.
     pub(super) fn nearest_replicas(&self, keyspace: &str) -> Vec<NodeId> {
         self.candidates(keyspace, Kind::Near)
     }

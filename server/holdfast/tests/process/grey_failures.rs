@@ -8,7 +8,7 @@ use holdfast_server::config::Role;
 use rand::{Rng, rngs::StdRng};
 
 use crate::{
-    distance::route_through,
+    distance::{route_dials_through, route_through},
     harness::{Cluster, PATIENCE, run, until},
 };
 
@@ -69,6 +69,26 @@ fn the_node_that_reaches_all_takes_over_when_one_link_is_down() {
                 .ok_or(format!("node {leader} leads"))
         })
         .await;
+    });
+}
+
+#[test]
+fn a_node_whose_firewall_lets_no_connection_in_passes_requests_on() {
+    run(async |rng| {
+        let (mut cluster, inbound) = (Cluster::down(rng, |_| {}), Arc::default());
+        for from in [1, 2] {
+            route_dials_through(&mut cluster, from, 3, &inbound).await;
+        }
+        cluster.start_all_and_wait().await;
+        cluster.make_leader(1).await;
+        let (other, closed) = (cluster.stock_client(1).await, cluster.stock_client(3).await);
+        let mut watch = closed.watch("watched").await.unwrap();
+        inbound.set(cut());
+        until_written(&closed, b"through node 3").await;
+        other.put("watched", "new").await.unwrap();
+        let read = closed.get("watched").first().await.unwrap();
+        assert_eq!(read.unwrap().value, "new");
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
     });
 }
 

@@ -384,6 +384,9 @@ impl Machine {
             suspicions = suspicions.with_stall(self.me, on_clock(stall, start));
         }
         for peer in self.peers.values() {
+            if peer.only_answers {
+                suspicions = suspicions.with_answers(peer.id);
+            }
             let (Some(boot), Some(reported)) = (peer.boot(), &peer.reported) else {
                 continue;
             };

@@ -142,6 +142,8 @@ pub(super) struct Peer {
     pub quiet: Quiet,
     /// The suspicion that this node publishes.
     pub suspicion: Option<Suspected>,
+    /// Whether the peer is suspected, but answers the heartbeats of this node.
+    pub only_answers: bool,
 
     pub outgoing: Option<Connection>,
     pub attempt: Option<Attempt>,
@@ -172,6 +174,7 @@ impl Peer {
             calls: Calls::default(),
             quiet: Quiet::default(),
             suspicion: None,
+            only_answers: false,
             outgoing: None,
             attempt: None,
             incoming: Vec::new(),

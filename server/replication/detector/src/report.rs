@@ -82,6 +82,8 @@ pub struct Report {
     pub node: NodeId,
     /// Whether the node is alive, sick or suspected.
     pub state: State,
+    /// Whether a call to the node is worth a try. A node that no peer reaches suspects them all, but can call them.
+    pub can_be_called: bool,
     /// How long the node has been in its current state. `None` for a node that was never heard.
     pub since: Option<Duration>,
     /// The recent mean round trip.
@@ -170,12 +172,11 @@ impl Reporter {
         measured.get(&peer).is_some_and(|it| it.is_quiet)
     }
 
-    /// Waits until this node suspects `node`.
-    pub async fn suspected(&self, node: NodeId) {
+    /// Waits until a call to `node` is no longer worth waiting for.
+    pub async fn out_of_reach(&self, node: NodeId) {
         self.stall_monitor.needs_peers();
-        let suspects =
-            |suspicions: &Arc<Suspicions>| suspicions.suspicion(suspicions.me(), node).is_some();
-        if self.suspicions.clone().wait_for(suspects).await.is_err() {
+        let is_lost = |suspicions: &Arc<Suspicions>| !suspicions.can_call(node);
+        if self.suspicions.clone().wait_for(is_lost).await.is_err() {
             // The detector has stopped, so this node is shutting down.
             std::future::pending::<()>().await;
         }
@@ -189,6 +190,7 @@ impl Reporter {
         Report {
             node: suspicions.me(),
             state,
+            can_be_called: true,
             since: Some(now.saturating_duration_since(since)),
             round_trip: None,
             patience: None,
@@ -209,6 +211,7 @@ fn of_peer(suspicions: &Suspicions, node: NodeId, measured: &Measured, now: Inst
     Report {
         node,
         state,
+        can_be_called: suspicions.can_call(node),
         since: since.map(age),
         round_trip: measured.round_trip,
         patience: Some(if measured.lacks_heartbeats {

@@ -9,7 +9,7 @@
 //! - Two equal values lead to the same decisions. Only the ages grow between them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -70,6 +70,8 @@ struct Reported {
 pub struct Suspicions {
     me: NodeId,
     reports: BTreeMap<NodeId, Reported>,
+    /// The suspected nodes that answer on a connection that this node has opened.
+    answering: BTreeSet<NodeId>,
 }
 
 impl Suspicions {
@@ -78,6 +80,7 @@ impl Suspicions {
         Self {
             me,
             reports: BTreeMap::from([(me, Reported::default())]),
+            answering: BTreeSet::new(),
         }
     }
 
@@ -98,6 +101,13 @@ impl Suspicions {
     ) -> Self {
         let reported = self.reports.entry(observer).or_default();
         reported.suspicions.insert(subject, suspicion);
+        self
+    }
+
+    /// Adds that `node` answers this node's heartbeats, although it is suspected.
+    #[must_use]
+    pub fn with_answers(mut self, node: NodeId) -> Self {
+        self.answering.insert(node);
         self
     }
 
@@ -146,6 +156,17 @@ impl Suspicions {
     /// hear `observer`.
     pub fn suspicion(&self, observer: NodeId, subject: NodeId) -> Option<&Suspicion> {
         self.reports.get(&observer)?.suspicions.get(&subject)
+    }
+
+    /// Returns whether `node` answers this node, which no peer reaches. The fault is then at this node, such as in its
+    /// firewall.
+    pub fn is_reached_one_way(&self, node: NodeId) -> bool {
+        self.answering.contains(&node) && self.heard().all(|it| it == self.me)
+    }
+
+    /// Returns whether a call to `node` is worth a try.
+    pub fn can_call(&self, node: NodeId) -> bool {
+        self.suspicion(self.me, node).is_none() || self.is_reached_one_way(node)
     }
 
     /// Returns the nodes that this node suspects, each with its suspicion.
@@ -260,6 +281,15 @@ mod tests {
         let mine = Suspicions::new(1).with_suspicion(1, 3, long);
         let both = mine.with_suspicion(2, 3, gone(7));
         assert!(both.is_suspected(3, &Voters::new([1, 2, 3])));
+    }
+
+    #[test]
+    fn a_suspected_node_that_answers_is_called_only_if_no_peer_reaches_this_node() {
+        let silent = Suspicions::new(1).with_suspicion(1, 2, gone(7));
+        assert!(!silent.can_call(2));
+        let answers = silent.with_answers(2);
+        assert!(answers.can_call(2));
+        assert!(!answers.with_report(3, 9).can_call(2));
     }
 
     #[test]

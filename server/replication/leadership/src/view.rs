@@ -276,6 +276,12 @@ impl View {
         self.voters.contains(&target) && self.voters.iter().any(|via| leads_there(*via))
     }
 
+    /// Returns whether no peer reaches this node, while a quorum of the other voters answers its calls.
+    pub fn can_only_call_out(&self) -> bool {
+        self.voters
+            .is_quorum(|voter| self.suspicions.is_reached_one_way(voter))
+    }
+
     /// Returns whether a stall or a suspicion is so young that time alone can change a decision.
     pub(crate) fn is_in_flux(&self) -> bool {
         let settled = 2 * limits::POWERLESS_AFTER + self.pace.two_steps();

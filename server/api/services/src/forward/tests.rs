@@ -11,6 +11,7 @@ fn report(node: NodeId, state: State, round_trip_ms: u64) -> Report {
     Report {
         node,
         state,
+        can_be_called: !matches!(state, State::Suspected(_)),
         since: None,
         round_trip: Some(Duration::from_millis(round_trip_ms)),
         patience: None,

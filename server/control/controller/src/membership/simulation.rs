@@ -107,6 +107,7 @@ impl World {
             } else {
                 State::Suspected(Evidence::Gone)
             },
+            can_be_called: up.contains(&member.id),
             since: self.last_seen.get(&member.id).map(|seen| self.now - *seen),
             round_trip: None,
             patience: None,

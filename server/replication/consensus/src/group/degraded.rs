@@ -4,7 +4,8 @@
 //! A quorum of the other voters must be healthy and linked, because otherwise no other node would do better.
 //!
 //! It is also degraded if it reaches its leader only through another voter. Mostly that voter then gets the leadership.
-//! But an arbiter does not, and no leader moves for a reader.
+//! But an arbiter does not, and no leader moves for a reader. And it is degraded if it can call the other voters, but none
+//! can call it: it then gets no entries.
 
 use std::time::{Duration, Instant};
 
@@ -54,6 +55,9 @@ impl Degraded {
 /// Returns whether this node reaches no leader, while a voter that it reaches may.
 fn needs_detour(view: &View, raft: &RaftGroup) -> bool {
     let leader = raft.leadership().borrow().leader;
+    if leader != Some(view.me()) && view.can_only_call_out() {
+        return true;
+    }
     if let Some(leader) = leader
         && !view.suspects(leader)
         && (leader == view.me() || !raft.misses_leader())

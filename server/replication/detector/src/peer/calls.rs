@@ -83,6 +83,8 @@ impl Peer {
         }
         let before = self.suspicion;
         self.suspicion = self.judge_calls(now);
+        let is_silent = |it: Suspected| it.evidence == Evidence::Silent;
+        self.only_answers = self.suspicion.is_some_and(is_silent) && self.lives(timeout, now);
         self.suspicion != before
     }
 

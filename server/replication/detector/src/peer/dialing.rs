@@ -110,7 +110,7 @@ impl Peer {
         })
     }
 
-    fn lives(&self, timeout: Duration, now: Time) -> bool {
+    pub(super) fn lives(&self, timeout: Duration, now: Time) -> bool {
         self.silence(now).is_some_and(|silence| silence <= timeout)
     }
 }

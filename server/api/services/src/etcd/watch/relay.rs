@@ -91,7 +91,7 @@ impl Relay {
             let patience = context.reporter.patience(2 * limits::LEADER_SILENCE_MAX);
             let opened = tokio::select! {
                 opened = tokio::time::timeout(patience, call) => opened,
-                () = context.reporter.suspected(node) => continue,
+                () = context.reporter.out_of_reach(node) => continue,
             };
             if let Ok(Ok(response)) = opened
                 && Status::from_header_map(response.headers()).is_none()

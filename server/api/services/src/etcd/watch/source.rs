@@ -200,7 +200,7 @@ impl Source {
             };
             tokio::select! {
                 () = replica_is_back => {}
-                () = context.reporter.suspected(node) => {}
+                () = context.reporter.out_of_reach(node) => {}
                 _ = context.port.until(|phase| phase >= Phase::Out) => {}
             }
         })

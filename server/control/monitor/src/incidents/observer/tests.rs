@@ -9,6 +9,7 @@ fn fault(state: State, since_ms: u64, heard_ms: Option<u64>) -> Option<(Cause, u
     let report = Report {
         node: 2,
         state,
+        can_be_called: false,
         since: Some(Duration::from_millis(since_ms)),
         round_trip: None,
         patience: None,

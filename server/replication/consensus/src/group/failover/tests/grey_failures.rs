@@ -142,6 +142,19 @@ async fn no_transfer_begins_to_a_voter_with_a_broken_link_or_without_the_last_en
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_can_only_call_out_is_degraded_while_a_quorum_answers() {
+    let world = World::following().await;
+    let one_answers = Suspicions::new(ME)
+        .with_suspicion(ME, LEADER, suspicion())
+        .with_suspicion(ME, THIRD, suspicion())
+        .with_answers(LEADER);
+    world.report(one_answers.clone().with_answers(THIRD));
+    scripted::until("detour", || world.group.is_degraded()).await;
+    world.report(one_answers);
+    scripted::until("end of the detour", || !world.group.is_degraded()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_reaches_its_leader_only_through_another_voter_is_degraded() {
     let world = World::following().await;
     world.report(link_down(ME, LEADER));
