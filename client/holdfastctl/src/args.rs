@@ -5,7 +5,6 @@
 mod bench;
 pub mod examples;
 mod global;
-mod password_file;
 mod values;
 
 use std::{ffi::OsString, time::Duration};

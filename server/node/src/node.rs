@@ -342,7 +342,7 @@ impl Node {
                     inner.follow_standing(actions),
                     inner.report_able_to_answer(),
                     tls.follow_files(|| inner.transport.trust.client_warning()),
-                    inner.context.access.policies.follow(),
+                    inner.context.access.follow(&inner.context.config),
                     inner.load(first_restore, import),
                     quota::apply(&inner.context),
                     stale_rights::apply(&inner.context),
@@ -406,6 +406,7 @@ impl Node {
             self.clients.stop(limits::DRAIN_MAX).await;
             client_port::until_answered(&groups, drained_by).await;
             step.send_replace(Step::StopGroups);
+            self.context.access.save_tokens().await;
             // Wait for a running change of the groups, and prevent further changes.
             *self.inner.owned.lock().await = None;
             self.inner.starts.until_all_ended().await;

@@ -6,7 +6,9 @@ use clap::{Args as ClapArgs, ValueEnum};
 use holdfast_client::{Client, ClientBuilder, TlsFiles};
 use holdfast_tls::{Credentials, Dialer, FileError};
 
-use super::{duration, password_file, values::one_zone};
+use holdfast_settings::password_file;
+
+use super::{duration, values::one_zone};
 use crate::{encoding::Encoding, exit::Failure, output::Format};
 
 #[derive(Debug, ClapArgs)]
@@ -111,7 +113,9 @@ impl Global {
                     "give only one of --password and --password-file, or of their variables",
                 ));
             }
-            self.password = Some(password_file::read(path)?);
+            let unusable =
+                |why| Failure::usage(format!("--password-file {}: {why}", path.display()));
+            self.password = Some(password_file::read(path).map_err(unusable)?);
         }
         if let Some(user) = &self.user {
             let (name, password) = name_and_password(user, self.password.as_deref())?;

@@ -37,6 +37,10 @@ pub enum Change {
         user: String,
         password_hash: String,
     },
+    /// Has no call. It also gives a password to a `root` that had only a certificate.
+    ResetRootPassword {
+        password_hash: String,
+    },
     /// An empty keyspace clears the setting.
     SetDefaultKeyspace {
         user: String,
@@ -248,6 +252,11 @@ impl Change {
                 }
                 user.tokens_from = next;
             }
+            Self::ResetRootPassword { password_hash } => {
+                let root = user_mut(record, ROOT)?;
+                root.password_hash.clone_from(password_hash);
+                root.tokens_from = next;
+            }
             Self::SetDefaultKeyspace { user, keyspace } => {
                 let user = user_mut(record, user)?;
                 if user.default_keyspace == *keyspace {
@@ -353,6 +362,7 @@ impl fmt::Display for Change {
             Self::AddUser { user, .. } => write!(f, "add user {user}"),
             Self::DeleteUser { user } => write!(f, "delete user {user}"),
             Self::SetPassword { user, .. } => write!(f, "change the password of user {user}"),
+            Self::ResetRootPassword { .. } => write!(f, "reset the password of user {ROOT}"),
             Self::SetDefaultKeyspace { user, keyspace } => {
                 write!(f, "set the default keyspace of user {user} to {keyspace:?}")
             }

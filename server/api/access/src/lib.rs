@@ -35,7 +35,7 @@ pub use self::{
     quota::{Client, Exceeded, Held, Quotas, Resource},
     refusal::Refusal,
     revocation::is_revocation,
-    token::{KeyError, Tokens},
+    token::{Extensions, KeyError, Tokens},
     uses::{Mode, Use, UsesKeys},
 };
 

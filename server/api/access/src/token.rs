@@ -1,6 +1,7 @@
 //! Authentication tokens. Each is a JWT with etcd's claims, so every node can verify it and no node has to store it.
 //!
 //! - A simple token is signed with the cluster's secret. As in etcd, each use extends its lifetime on that node.
+//!   The node keeps these [`Extensions`] over a restart.
 //! - With `--auth-token jwt`, a token is signed with the operator's key, and expires at its stated time.
 //!
 //! A token only proves when a password was checked. The [`Policy`] decides whether that check is still valid.
@@ -8,6 +9,7 @@
 mod private_key;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -16,10 +18,12 @@ use std::{
     time::SystemTime,
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use holdfast_config::{AuthConfig, JwtOptions, TokenKind};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use quick_cache::sync::Cache;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Identity, Policy, limits};
@@ -49,10 +53,15 @@ struct Keys {
 
 struct Verified {
     identity: Identity,
+    /// The expiry time that the token itself states.
+    stated_end: u64,
     expires_at: AtomicU64,
     /// The cluster's secret when the token was verified. After a rotation, the token is verified again.
     secret: Bytes,
 }
+
+/// The expiry times of the tokens that use has extended. The keys are hashes, so they let nobody in.
+pub type Extensions = BTreeMap<String, u64>;
 
 /// Issues and verifies the tokens of one node.
 pub struct Tokens {
@@ -60,6 +69,12 @@ pub struct Tokens {
     keys: Option<Keys>,
     life_seconds: u64,
     verified: Cache<Vec<u8>, Arc<Verified>>,
+    /// The extensions from before this start of the node.
+    earlier: Extensions,
+}
+
+fn hash(token: &[u8]) -> String {
+    BASE64_STANDARD.encode(digest(&SHA256, token))
 }
 
 fn seconds(time: SystemTime) -> u64 {
@@ -78,7 +93,31 @@ impl Tokens {
             keys,
             life_seconds,
             verified: Cache::new(limits::TOKENS_REMEMBERED_MAX),
+            earlier: Extensions::new(),
         })
+    }
+
+    /// Goes on with the extensions from before a restart. None lasts longer than a use at `now` would make it.
+    #[must_use]
+    pub fn resume(self, mut earlier: Extensions, now: SystemTime) -> Self {
+        let end_max = seconds(now).saturating_add(self.life_seconds);
+        earlier
+            .values_mut()
+            .for_each(|end| *end = end_max.min(*end));
+        Self { earlier, ..self }
+    }
+
+    /// Returns the extensions that have not run out.
+    pub fn extensions(&self, now: SystemTime) -> Extensions {
+        let mut extensions = self.earlier.clone();
+        for (token, verified) in self.verified.iter() {
+            let end = verified.expires_at.load(Ordering::Relaxed);
+            if end > verified.stated_end {
+                extensions.insert(hash(&token), end);
+            }
+        }
+        extensions.retain(|_, end| *end >= seconds(now));
+        extensions
     }
 
     /// Returns the change after which no token of another cluster is valid, if that has at most this auth revision.
@@ -116,12 +155,14 @@ impl Tokens {
             let has_secret = !secret.is_empty();
             let claims = self.with_keys(policy, |keys| keys.verify(token));
             let claims = claims.filter(|_| has_secret)?;
+            let extended = self.earlier.get(&hash(token)).copied();
             let verified = Arc::new(Verified {
                 identity: Identity::User {
                     name: claims.username.into(),
                     signed_in_at: Some(claims.revision),
                 },
-                expires_at: claims.exp.into(),
+                stated_end: claims.exp,
+                expires_at: extended.unwrap_or(0).max(claims.exp).into(),
                 // Copy the secret, because a slice would keep the whole policy record in memory.
                 secret: Bytes::copy_from_slice(secret),
             });
@@ -263,6 +304,24 @@ mod tests {
                 .unwrap()
                 .identify(&enabled(), token.as_bytes(), at(0));
         assert_eq!(of_other_cluster, Identity::Invalid);
+    }
+
+    #[test]
+    fn a_restart_keeps_the_extension_of_a_token_and_revives_none() {
+        let (policy, before) = (enabled(), load("simple").unwrap());
+        let [used, idle] = ["ann", "root"].map(|user| before.issue(&policy, user, at(0)).unwrap());
+        let is_valid = |node: &Tokens, token: &str, time| {
+            node.identify(&policy, token.as_bytes(), at(time)) != Identity::Invalid
+        };
+        assert!(is_valid(&before, &idle, 50) && is_valid(&before, &used, 250));
+        let restart = |node: &Tokens, time| {
+            let saved = node.extensions(at(time));
+            load("simple").unwrap().resume(saved, at(time))
+        };
+        let after = restart(&restart(&before, 260), 400);
+        assert_eq!(after.extensions(at(400)).len(), 1);
+        assert!(!is_valid(&restart(&after, 400), &used, 551));
+        assert!(is_valid(&after, &used, 550) && !is_valid(&after, &idle, 400));
     }
 
     #[test]

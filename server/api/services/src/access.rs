@@ -15,11 +15,14 @@ mod gate;
 mod methods;
 mod permit;
 mod policies;
+mod root_password;
 mod streams;
+mod token_file;
 mod valve;
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::SystemTime};
 
+use futures_util::future::BoxFuture;
 use holdfast_access::{KeyError, Passwords, Quotas, Tokens, audit::AuditLog};
 use holdfast_config::{Config, EtcdVersion};
 use holdfast_gateway::Budget;
@@ -27,7 +30,6 @@ use holdfast_keyspace::Registry;
 use holdfast_standing::Outward;
 use tokio::sync::{Semaphore, watch};
 
-use self::policies::Policies;
 pub(super) use self::{
     caller::{Caller, Origin},
     excuses::Excuses,
@@ -36,6 +38,7 @@ pub(super) use self::{
     streams::Place,
     valve::Throttled,
 };
+use self::{policies::Policies, token_file::TokenFile};
 use crate::limits;
 
 /// Why the settings for tokens or for the audit log cannot be used.
@@ -56,6 +59,7 @@ pub struct Access {
     /// The audit log. `None` if auditing is off.
     pub audit: Option<Arc<AuditLog>>,
     pub(super) tokens: Tokens,
+    token_file: TokenFile,
     pub(super) passwords: Passwords,
     pub(super) quotas: Quotas,
     /// The memory budget that all request bodies share.
@@ -73,15 +77,33 @@ impl Access {
         registry: Arc<Registry>,
         standing: watch::Receiver<Outward>,
     ) -> Result<Self, AccessError> {
+        let (token_file, extensions) = TokenFile::open(config);
         Ok(Self {
             policies: Policies::new(registry, standing, config),
             audit: AuditLog::open(&config.audit, config.node.id)?.map(Arc::new),
-            tokens: Tokens::load(&config.auth)?,
+            tokens: Tokens::load(&config.auth)?.resume(extensions, SystemTime::now()),
+            token_file,
             passwords: Passwords::new(config.auth.bcrypt_cost),
             quotas: Quotas::new(config.clients.clone()),
             bodies: Budget::new(config.memory().request_bodies),
             turns: Arc::new(Semaphore::new(limits::UNVERIFIED_TURNS_MAX)),
             reported: config.etcd.reported(),
         })
+    }
+
+    /// Keeps the policy up to date, and what a restart needs on disk. Never returns.
+    pub fn follow<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, ()> {
+        Box::pin(async {
+            tokio::join!(
+                self.policies.follow(),
+                self.token_file.keep(&self.tokens),
+                root_password::reset_if_asked(self, config),
+            );
+        })
+    }
+
+    /// Saves how far use has extended the tokens. A node does that when it stops.
+    pub async fn save_tokens(&self) {
+        self.token_file.save(&self.tokens).await;
     }
 }

@@ -4,6 +4,7 @@
 //! The server and the fault-testing harness both read their TOML files with this crate.
 
 mod file;
+pub mod password_file;
 mod path;
 pub mod value;
 

@@ -1,20 +1,17 @@
-//! Reads the password of `--password-file`.
+//! Reads a file that holds one password.
 
 use std::{fs::File, io::Read, path::Path};
-
-use crate::exit::Failure;
 
 /// Far more than any password. A wrong path can name a file without an end.
 const FILE_BYTES_MAX: usize = 4096;
 
 /// Returns the password in a file. An error never shows the file's content.
-pub fn read(path: &Path) -> Result<String, Failure> {
-    let failed = |why: &str| Failure::usage(format!("--password-file {}: {why}", path.display()));
+pub fn read(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| failed(&error.to_string()))?;
-    parse(&bytes).map(str::to_owned).map_err(failed)
+        .map_err(|error| error.to_string())?;
+    Ok(parse(&bytes)?.to_owned())
 }
 
 /// Removes what editors add: a byte order mark, and line ends. Spaces belong to the password.

@@ -6,6 +6,7 @@ mod empty_founder;
 mod floods;
 mod leases;
 mod limits;
+mod lost_password;
 mod methods;
 mod no_quorum;
 mod rights;

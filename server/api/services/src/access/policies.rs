@@ -206,7 +206,7 @@ impl Policies {
     }
 
     /// Keeps the copy of the policy up to date with the `system` keyspace, and on disk. Never returns.
-    pub fn follow(&self) -> BoxFuture<'_, ()> {
+    pub(super) fn follow(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { tokio::join!(self.follow_system(), self.keep_on_disk()).0 })
     }
 

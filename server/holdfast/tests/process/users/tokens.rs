@@ -39,7 +39,7 @@ impl Stream {
 /// A request that watches the key `a/`.
 pub(super) const CREATE: &str = r#"{"create_request":{"key":"YS8="}}"#;
 
-async fn until_ended(wire: &Wire, token: &str) {
+pub(super) async fn until_ended(wire: &Wire, token: &str) {
     let read = async || {
         wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, token)])
             .await
@@ -72,6 +72,34 @@ fn an_expired_token_opens_no_watch_and_renews_no_lease_on_its_streams() {
         // The watch that was created earlier keeps delivering events, as in etcd.
         root.put("a/", "v").await.unwrap();
         assert!(watches.0.chunk().await.unwrap().contains("events"));
+    });
+}
+
+#[test]
+fn a_token_that_use_has_kept_alive_outlasts_a_crash() {
+    const LIFE: Duration = Duration::from_secs(12);
+    run(async |rng| {
+        let (mut cluster, root) =
+            start(rng, 1, |it| it.auth.token_ttl_seconds = LIFE.as_secs()).await;
+        let read = async |cluster: &Cluster, token: &str| {
+            let wire = Wire::connect(cluster.node(1)).await;
+            wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, token)])
+                .await
+        };
+        let idle = root.authenticate("root", PASSWORD).await.unwrap();
+        let used = root.authenticate("ann", PASSWORD).await.unwrap();
+        let stated_end = std::time::Instant::now() + LIFE + Duration::from_secs(1);
+        while std::time::Instant::now() < stated_end {
+            read(&cluster, &used).await.unwrap();
+            tokio::time::sleep(LIFE / 50).await;
+        }
+        cluster.node_mut(1).kill9();
+        cluster.start_and_wait(1).await;
+        read(&cluster, &used).await.unwrap();
+        assert_eq!(
+            read(&cluster, &idle).await.unwrap_err().code(),
+            Code::Unauthenticated
+        );
     });
 }
 

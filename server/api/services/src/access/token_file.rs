@@ -1,0 +1,77 @@
+//! The file `tokens.json`: until when use has extended each simple token on this node.
+//!
+//! It is written ten times in the life of a token, if it has changed, and at a stop. So a crash takes at most a tenth
+//! from the life of a token. The file is safe to delete.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use holdfast_access::{Extensions, Tokens};
+use holdfast_config::{Config, TokenKind};
+use holdfast_identity::{read_json, write_json};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+
+const FILE: &str = "tokens.json";
+const FORMAT: u32 = 1;
+const SAVES_PER_LIFE: u32 = 10;
+
+/// The owner of the file.
+pub(super) struct TokenFile {
+    dir: PathBuf,
+    interval: Duration,
+    /// The content of the file. It stays locked until a write has ended, so a stalled disk blocks one thread.
+    saved: Arc<Mutex<Extensions>>,
+}
+
+impl TokenFile {
+    /// Returns the file and its content. A JWT ends at its stated time, so it gets no extension.
+    pub(super) fn open(config: &Config) -> (Self, Extensions) {
+        let dir = config.node.data_dir.clone();
+        let found = read_json::<Value>(&dir.join(FILE), FORMAT).unwrap_or_else(|error| {
+            tracing::warn!(%error, "clients with an old token must sign in again");
+            None
+        });
+        let extensions: Extensions = found
+            .filter(|_| matches!(config.auth.token_kind(), Ok(TokenKind::Simple)))
+            .and_then(|mut found| serde_json::from_value(found["ends"].take()).ok())
+            .unwrap_or_default();
+        let file = Self {
+            dir,
+            interval: Duration::from_secs(config.auth.token_ttl_seconds) / SAVES_PER_LIFE,
+            saved: Arc::new(extensions.clone().into()),
+        };
+        (file, extensions)
+    }
+
+    /// Keeps the file up to date. Never returns.
+    pub(super) async fn keep(&self, tokens: &Tokens) {
+        loop {
+            tokio::time::sleep(self.interval).await;
+            self.save(tokens).await;
+        }
+    }
+
+    pub(super) async fn save(&self, tokens: &Tokens) {
+        let mut saved = self.saved.clone().lock_owned().await;
+        let extensions = tokens.extensions(SystemTime::now());
+        if extensions
+            .iter()
+            .all(|(hash, end)| saved.get(hash) == Some(end))
+        {
+            return;
+        }
+        let dir = self.dir.clone();
+        let written = holdfast_host::task::spawn_blocking(move || {
+            match write_json(&dir, FILE, &json!({"format": FORMAT, "ends": extensions})) {
+                Ok(()) => *saved = extensions,
+                Err(error) => tracing::debug!(%error, "the extensions of tokens are not saved"),
+            }
+        });
+        // This fails only while the process ends.
+        let _ = written.await;
+    }
+}
