@@ -56,12 +56,15 @@ impl MemoryBudgets {
         let request = request_bytes_max.saturating_add(limits::REQUEST_OVERHEAD_BYTES_MAX as usize);
         let requests = |count| request.saturating_mul(count);
         let spare = limit.saturating_sub(FULL_FROM_BYTES);
+        // A copy or a backup of keys that were written in no order needs one block of each table of values at a time.
+        let for_scans = (limit.saturating_sub(512 * MIB) / 10).min(96 * MIB);
         let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX / 2);
         Self {
             write_buffer: part(32)
                 .max(limits::TABLE_BYTES_MIN as usize)
                 .max(request_bytes_max.saturating_mul(2)),
-            read_cache: part(64).max(limits::CACHE_BYTES_MIN as usize) + size(spare / 4),
+            read_cache: part(64).max(limits::CACHE_BYTES_MIN as usize)
+                + size(for_scans + spare / 4),
             version_cache: part(64) + size(limits::VERSION_CACHE_GROWTH_BYTES_MAX.min(spare / 8)),
             log_cache: part(64),
             arriving_entries: part(32),
@@ -175,7 +178,7 @@ mod tests {
     fn a_large_limit_goes_to_the_caches() {
         let budgets = completed(1 << 20, Some(16 << 10)).memory();
         let mib = [budgets.read_cache, budgets.version_cache].map(|bytes| bytes >> 20);
-        assert_eq!(mib, [3_648, 1_856]);
+        assert_eq!(mib, [3_744, 1_856]);
     }
 
     #[test]

@@ -246,7 +246,7 @@ section! {
         /// Writes wait when both are full.
         table_bytes_max: u64 = 0, Bytes, "table-bytes-max", "1/64 of limits.memory_bytes, at most 32 MiB";
         /// Size of the storage engine's read cache.
-        cache_bytes: u64 = 0, Bytes, "cache-bytes", "1/32 of limits.memory_bytes, at most 64 MiB";
+        cache_bytes: u64 = 0, Bytes, "cache-bytes", "from limits.memory_bytes; 160 MiB at 2 GiB";
         /// Disk space to keep free, capped at a quarter of the disk. With less free space, writes that add data fail
         /// with ResourceExhausted. Deletes and compactions still work.
         reserve_bytes: u64 = limits::RESERVE_BYTES_DEFAULT, Bytes, "reserve-bytes";

@@ -35,8 +35,6 @@ use super::{
 
 /// A key above those of all records.
 const END_OF_RECORDS: &[u8] = &[u8::MAX];
-/// The sender estimates its position once in this many chunks, because that reads the indexes of its tables.
-const CHUNKS_PER_ESTIMATE: u64 = 4;
 
 /// The source of a snapshot's data.
 pub enum SnapshotData {
@@ -216,6 +214,13 @@ impl Drop for Reader {
     }
 }
 
+/// Returns how often a copy of this many chunks estimates its progress. An estimate reads the index of every table, so
+/// at a fixed interval their cost would grow with the square of the store.
+fn chunks_per_estimate(chunks: u64) -> u64 {
+    const ESTIMATES: u64 = 100;
+    chunks.div_ceil(ESTIMATES).max(4)
+}
+
 struct ChunkWriter<'a> {
     tx: &'a mpsc::Sender<io::Result<peer::SnapshotChunk>>,
     orders: &'a mpsc::Receiver<()>,
@@ -241,7 +246,8 @@ impl ChunkWriter<'_> {
 
     /// Estimates the part of the snapshot that comes before the present chunk.
     fn estimate_done_bytes(&mut self) -> io::Result<u64> {
-        let is_due = self.done_bytes.is_none() || self.seq.is_multiple_of(CHUNKS_PER_ESTIMATE);
+        let interval = chunks_per_estimate(self.total_bytes / self.chunk_bytes as u64);
+        let is_due = self.done_bytes.is_none() || self.seq.is_multiple_of(interval);
         if let Some(first) = self.chunk.records.first().filter(|_| is_due) {
             let stored = self.live.bytes_before(&first.key)?;
             self.done_bytes = stored.or(Some(self.seq * self.chunk_bytes as u64));

@@ -588,3 +588,10 @@ async fn entries_after_a_snapshot_are_applied_without_another_write() {
         scripted::until("state of the log", || applied() == Some(9)).await;
     }
 }
+
+#[test]
+fn a_copy_of_any_size_estimates_its_progress_at_most_a_hundred_times() {
+    for chunks in [0, 1, 399, 401, 10_000, 1_000_001] {
+        assert!(chunks / super::chunks_per_estimate(chunks) <= 100);
+    }
+}
