@@ -232,8 +232,7 @@ pub struct CompactArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// Exit with code 6 if a keyspace is at risk or refuses writes, if a backup is not healthy, if a restore is
-    /// unfinished, or if the endpoints belong to different clusters
+    /// List all findings. Exit with code 6 if anything is wrong, and with 1 if something could not be checked
     #[arg(long)]
     pub check: bool,
     /// Show the Raft state of the keyspace on each node: leader, term, index and revision

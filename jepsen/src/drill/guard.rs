@@ -37,7 +37,8 @@ pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<
 /// Returns the reason if the cluster is not steady: a node or a keyspace has no failure to spare.
 pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
     use Kind::{
-        DiskFull, KeyspaceAtRisk, KeyspaceDown, NodeDown, NodeStaysOut, ReplicaDiffers, Unknown,
+        DiskFull, KeyspaceAtRisk, KeyspaceDown, LinkDown, NodeDown, NodeStaysOut, ReplicaDiffers,
+        Unknown,
     };
     let (overview, activity) =
         tokio::join!(fleet.client.placement_overview(), fleet.client.activity());
@@ -55,6 +56,7 @@ pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
         KeyspaceDown,
         KeyspaceAtRisk,
         ReplicaDiffers,
+        LinkDown,
         Unknown,
     ];
     let first = |kind: Kind| findings.iter().find(|it| kind.is(it));

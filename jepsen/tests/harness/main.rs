@@ -10,6 +10,7 @@ mod cut_home;
 mod degraded;
 mod effects;
 mod evidence;
+mod findings;
 mod in_copy;
 mod interruption;
 mod judgements;

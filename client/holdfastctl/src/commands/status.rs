@@ -106,6 +106,9 @@ pub async fn status(
     let mut findings = judged
         .map(|(reports, it)| reports.judge(Ok(it)))
         .unwrap_or_default();
+    if args.check {
+        findings.extend(unreached(&nodes, &rows).map(|(id, why)| Kind::Unknown.of_node(id, why)));
+    }
     let activity = reports.and_then(|it| it.activity.ok()).unwrap_or_default();
     let (backups, data_bytes) = (Backups::of(&activity, &findings), data_bytes(&activity));
     let mut of_hashes = Vec::new();
@@ -189,16 +192,23 @@ fn code(rows: &BTreeMap<u64, Row>, verdict: Verdict) -> Code {
     }
 }
 
-/// Judges the hashes. A member whose address leads to another node has no row.
-fn judge_hashes(nodes: &BTreeMap<u64, Node>, rows: &BTreeMap<u64, Row>) -> Vec<Finding> {
+/// Returns each member that has no row, with the reason.
+fn unreached(
+    nodes: &BTreeMap<u64, Node>,
+    rows: &BTreeMap<u64, Row>,
+) -> impl Iterator<Item = (u64, String)> {
     let unreached = nodes.values().filter(|node| !rows.contains_key(&node.id));
-    let unreached = unreached.map(|node| {
+    unreached.map(|node| {
         let why = format!(
             "its client URL {} leads to another node; add its address to --endpoints",
             node.client_url
         );
-        (node.id, Err(why))
-    });
+        (node.id, why)
+    })
+}
+
+fn judge_hashes(nodes: &BTreeMap<u64, Node>, rows: &BTreeMap<u64, Row>) -> Vec<Finding> {
+    let unreached = unreached(nodes, rows).map(|(id, why)| (id, Err(why)));
     let asked = rows.iter().filter_map(|(id, row)| {
         let (_, hash) = row.hash.as_ref()?;
         Some((*id, hash.clone().map_err(|error| error.to_string())))

@@ -89,6 +89,22 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn the_check_does_not_pass_over_a_node_that_advertises_the_address_of_another() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        let (own, other) = (cluster.endpoint(3), cluster.endpoint(2));
+        cluster.advertise(3, &other);
+        let check = format!("holdfastctl --endpoints {other} status --check");
+        cluster.until_ok(&format!(
+            "{check} | grep 'node 3: its client URL .* leads to another node'"
+        ));
+        cluster.until_ok(&format!(
+            "holdfastctl --endpoints {other},{own} status --check"
+        ));
+        cluster.exits(1, &check);
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn status_shows_the_warnings_of_a_node_that_answers_only_at_the_given_endpoint() {
         let mut cluster = Cluster::start(&THREE_ZONES);
         let wrong = cluster.advertise_wrongly(1);

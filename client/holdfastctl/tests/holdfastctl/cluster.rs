@@ -87,11 +87,16 @@ impl Cluster {
 
     /// Restarts a node with an advertised client URL at which nothing listens. Returns that address.
     pub fn advertise_wrongly(&mut self, id: u64) -> SocketAddr {
-        self.stop_node(id);
         let wrong = holdfast_testing::ports::free_address();
-        self.servers.node_mut(id).config.node.advertise_client_url = format!("http://{wrong}");
-        self.start_node(id);
+        self.advertise(id, &wrong.to_string());
         wrong
+    }
+
+    /// Restarts a node with this address in its advertised client URL.
+    pub fn advertise(&mut self, id: u64, address: &str) {
+        self.stop_node(id);
+        self.servers.node_mut(id).config.node.advertise_client_url = format!("http://{address}");
+        self.start_node(id);
     }
 
     fn start_node(&mut self, id: u64) {

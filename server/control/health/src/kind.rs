@@ -39,8 +39,12 @@ kinds! {
     KeyspaceAtRisk: Warning, "at risk";
     /// A node does not answer its peers.
     NodeDown: Warning, "down";
+    /// A node does not hear a peer that others hear. One more failure can then cost a quorum.
+    LinkDown: Warning, "link down";
     /// A node has a fault that costs data or service, now or at its next start.
     NodeFaulty: Warning, "faulty";
+    /// Nodes differ in a setting that decides whether a request succeeds.
+    SettingsDiffer: Warning, "settings differ";
     /// A node syncs its log slowly.
     DiskSlow: Warning, "disk slow";
     /// A certificate ends soon, or has ended.

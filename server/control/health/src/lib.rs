@@ -13,12 +13,14 @@
 mod keyspaces;
 mod kind;
 pub mod limits;
+mod links;
 mod nodes;
 #[cfg(test)]
 mod tests;
 
 use holdfast_proto::v1::{ActivityResponse, Budget, Finding, OverviewResponse, Severity};
 
+use self::links::DeadLinks;
 pub use self::{
     kind::Kind,
     nodes::{judge_condition, judge_hashes},
@@ -37,22 +39,31 @@ pub struct Facts<'a> {
 
 /// Returns all findings, the most severe first.
 pub fn judge(facts: Facts<'_>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let links = facts.activity.map(DeadLinks::of).unwrap_or_default();
+    let mut findings = Vec::from_iter(links.findings());
     match facts.overview {
         Ok(overview) => {
-            findings.extend(nodes::judge_liveness(overview));
-            findings.extend(
-                overview
-                    .keyspaces
-                    .iter()
-                    .flat_map(keyspaces::judge_placement),
-            );
+            findings.extend(nodes::judge_liveness(overview, &links));
+            let is_one_sided =
+                (overview.nodes.iter()).any(|it| nodes::is_down(it) && links.end_at(it.id));
+            if is_one_sided {
+                let why = "leaders and voters: the node that has answered does not reach all that are up; \
+                           ask one that does";
+                findings.push(Kind::Unknown.because(why));
+            } else {
+                findings.extend(
+                    overview
+                        .keyspaces
+                        .iter()
+                        .flat_map(keyspaces::judge_placement),
+                );
+            }
         }
         Err(why) => findings.push(Kind::Unknown.because(format!("leaders and voters: {why}"))),
     }
     match facts.activity {
         Ok(activity) => {
-            findings.extend(nodes::judge_reports(activity, facts.overview.ok()));
+            findings.extend(nodes::judge_reports(activity, facts.overview.ok(), &links));
             findings.extend(activity.keyspaces.iter().flat_map(keyspaces::judge_state));
             findings.extend(keyspaces::judge_restores(activity));
         }

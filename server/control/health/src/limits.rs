@@ -8,3 +8,5 @@ pub const SYNC_US_MAX: u64 = 250_000;
 pub const QUOTA_SHARE_MAX: f64 = 0.8;
 /// A budget that burns faster in both windows is a finding. At this rate, an hour takes a fiftieth of 30 days.
 pub const BURN_RATE_MAX: f64 = 14.4;
+/// A link that is down for longer is a finding. After a restart, the peers connect at slightly different times.
+pub const LINK_DOWN_MS_MAX: u64 = 3000;

@@ -8,9 +8,9 @@ use holdfast_proto::v1::{
     PlacedNode,
 };
 
-use crate::{Kind, limits};
+use crate::{Kind, limits, links::DeadLinks};
 
-fn is_down(node: &PlacedNode) -> bool {
+pub(crate) fn is_down(node: &PlacedNode) -> bool {
     node.health() == NodeHealth::Down
 }
 
@@ -18,8 +18,9 @@ fn id_of(report: &NodeActivity) -> u64 {
     report.member.as_ref().map_or(0, |it| it.id)
 }
 
-pub(crate) fn judge_liveness(overview: &OverviewResponse) -> Vec<Finding> {
-    let (down, up): (Vec<_>, Vec<_>) = overview.nodes.iter().partition(|it| is_down(it));
+pub(crate) fn judge_liveness(overview: &OverviewResponse, links: &DeadLinks) -> Vec<Finding> {
+    let is_lost = |node: &&PlacedNode| is_down(node) && !links.end_at(node.id);
+    let (down, up): (Vec<_>, Vec<_>) = overview.nodes.iter().partition(is_lost);
     let mut lost = BTreeSet::from_iter(down.iter().map(|it| &it.zone));
     lost.retain(|zone| up.iter().all(|it| it.zone != **zone));
     let zones = lost
@@ -34,13 +35,15 @@ pub(crate) fn judge_liveness(overview: &OverviewResponse) -> Vec<Finding> {
 pub(crate) fn judge_reports(
     activity: &ActivityResponse,
     overview: Option<&OverviewResponse>,
+    links: &DeadLinks,
 ) -> Vec<Finding> {
     let placed = overview.iter().flat_map(|it| &it.nodes);
     let down = BTreeSet::from_iter(placed.filter(|it| is_down(it)).map(|it| it.id));
     let mut findings = Vec::from_iter(judge_archives(activity));
+    findings.extend(judge_settings(activity));
     for report in &activity.nodes {
         let id = id_of(report);
-        if !report.has_answered && !down.contains(&id) {
+        if !report.has_answered && !down.contains(&id) && !links.end_at(id) {
             findings.push(Kind::Unknown.of_node(id, "it has sent no report"));
         }
         if report.sync_us > limits::SYNC_US_MAX {
@@ -109,6 +112,27 @@ pub fn judge_condition(id: u64, condition: &NodeCondition) -> Vec<Finding> {
         );
     }
     findings
+}
+
+fn judge_settings(activity: &ActivityResponse) -> Vec<Finding> {
+    let mut by_name = BTreeMap::<&str, BTreeMap<&str, Vec<String>>>::new();
+    for report in &activity.nodes {
+        for (name, value) in report.condition.iter().flat_map(|it| &it.shared_settings) {
+            let nodes = by_name.entry(name).or_default().entry(value).or_default();
+            nodes.push(id_of(report).to_string());
+        }
+    }
+    by_name.retain(|_, values| values.len() > 1);
+    let finding = |(name, values): (&str, BTreeMap<&str, Vec<String>>)| {
+        let sides = values
+            .iter()
+            .map(|(value, ids)| format!("{value} on {}", ids.join(", ")));
+        Kind::SettingsDiffer.because(format!(
+            "{name} is {}",
+            Vec::from_iter(sides).join(", but ")
+        ))
+    };
+    by_name.into_iter().map(finding).collect()
 }
 
 /// An archive is known by its mark, and not by its path. A node without the shared mount has a directory of its own.

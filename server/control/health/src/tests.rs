@@ -28,6 +28,7 @@ impl Cluster {
             has_answered: true,
             condition: Some(NodeCondition {
                 archive_mark: Some("share".into()),
+                shared_settings: [("auth.token".into(), "simple".into())].into(),
                 certificate_seconds: [("node.pem".into(), 30 * 24 * 3600)].into(),
                 ..Default::default()
             }),
@@ -78,6 +79,13 @@ impl Cluster {
     fn kill(&mut self, at: usize) {
         self.overview.nodes[at].set_health(NodeHealth::Down);
         self.activity.nodes[at].has_answered = false;
+        self.activity.nodes[at].condition = None;
+    }
+
+    fn unhear(&mut self, at: usize, peer: u64, ms: u64) -> &mut Self {
+        let condition = self.activity.nodes[at].condition.as_mut().unwrap();
+        condition.unheard_peers_ms.insert(peer, ms);
+        self
     }
 
     fn facts(&self) -> Facts<'_> {
@@ -104,6 +112,15 @@ fn each_fact_causes_exactly_its_findings() {
         (|_| {}, &[]),
         (|it| it.kill(0), &[NodeDown]),
         (|it| it.kill(2), &[ZoneLost, NodeDown]),
+        (|it| _ = it.unhear(0, 2, 9000), &[LinkDown]),
+        (|it| _ = it.unhear(0, 2, 500), &[]),
+        (|it| it.unhear(0, 2, 9000).kill(1), &[LinkDown, Unknown]),
+        (|it| {
+            it.overview.keyspaces[0].risks.push("no quorum: 2 of 3".into());
+            it.unhear(0, 3, 9000).kill(2);
+        }, &[LinkDown, Unknown]),
+        (|it| _ = it.condition().shared_settings.insert("auth.token".into(), "jwt".into()), &[SettingsDiffer]),
+        (|it| it.unhear(0, 2, 9000).unhear(2, 2, 500).kill(1), &[NodeDown]),
         (|it| it.activity.nodes[1].has_answered = false, &[Unknown]),
         (|it| it.overview.keyspaces[0].risks.push("sick voters: 2".into()), &[KeyspaceAtRisk]),
         (|it| it.overview.keyspaces[0].risks.push("no quorum: 1 of 3".into()), &[KeyspaceDown]),

@@ -31,6 +31,7 @@ async fn reset(access: &Access, path: &Path) -> Result<(), String> {
     let password_hash = hashed.map_err(|why| why.to_string())?;
     let change = [Change::ResetRootPassword { password_hash }];
     let deadline = || Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+    tracing::info!("root gets the password from {FILE} once this node reaches a quorum");
     while access.policies.catch_up(deadline()).await.is_err() {
         holdfast_host::ticks::next(limits::RIGHTS_SAVED_AGAIN_AFTER).await;
     }

@@ -1,7 +1,9 @@
 //! Collects the facts about this node that `holdfast_health` judges.
 
-use std::time::SystemTime;
+use std::{collections::BTreeMap, time::SystemTime};
 
+use holdfast_config::{Config, TokenKind};
+use holdfast_detector::State;
 use holdfast_proto::{
     etcdserverpb::{AlarmMember, AlarmType},
     v1::{KeyspaceAlarm, NodeCondition},
@@ -18,13 +20,20 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
         Err(past) => -past.duration().as_secs().cast_signed(),
     };
     let ends = context.tls.expiries().into_iter();
+    let mut unheard = context.reporter.report();
+    unheard.retain(|it| matches!(it.state, State::Suspected(_)));
     let mut condition = NodeCondition {
+        unheard_peers_ms: unheard
+            .iter()
+            .map(|it| (it.node, it.since.unwrap_or_default().as_millis() as u64))
+            .collect(),
         stays_out_because: context
             .standing
             .outward()
             .stays_out_because()
             .unwrap_or_default(),
         faults: faults(context),
+        shared_settings: shared_settings(&context.config).into_iter().collect(),
         is_disk_full: (context.registry.system())
             .is_some_and(|it| it.raft().disk_space().is_short()),
         certificate_seconds: ends
@@ -42,6 +51,26 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
         }
     }
     condition
+}
+
+/// Returns the settings with which a request would succeed at some nodes, and fail at others.
+fn shared_settings(config: &Config) -> BTreeMap<String, String> {
+    let token = match config.auth.token_kind() {
+        Ok(TokenKind::Jwt(options)) => format!("jwt with {}", options.sign_method),
+        _ => "simple".to_owned(),
+    };
+    let limits = &config.limits;
+    let settings = [
+        ("auth.token", token),
+        (
+            "limits.request_bytes_max",
+            limits.request_bytes_max.to_string(),
+        ),
+        ("limits.txn_ops_max", limits.txn_ops_max.to_string()),
+    ];
+    settings
+        .map(|(name, value)| (name.to_owned(), value))
+        .into()
 }
 
 fn alarms_of(context: &ServiceContext, keyspace: &str) -> Vec<KeyspaceAlarm> {
