@@ -114,20 +114,29 @@ impl Contact {
             (Self::Peer(_), Ok(channel)) => RostersClient::new(channel).join(request).await,
             (_, Err(status)) => Err(status),
         };
-        answer.map(Response::into_inner).map_err(|status| {
-            let causes = std::iter::successors(status.source(), |cause| (*cause).source());
-            let cause = causes.last().map(ToString::to_string);
-            let why = format!("{url}: {}", cause.as_deref().unwrap_or(status.message()));
-            match status.code() {
-                // A status has a source error only if it was created locally, that is, if the connection failed.
-                _ if cause.is_some() => NoAdmission::Unreachable(why),
-                Code::FailedPrecondition => NoAdmission::Refused(why),
-                Code::Unimplemented => NoAdmission::Refused(format!(
-                    "{url} does not admit nodes: it is not a client URL of Holdfast, or that node runs an older version"
-                )),
-                _ => NoAdmission::NotYet(why),
-            }
-        })
+        answer
+            .map(Response::into_inner)
+            .map_err(|status| self.no_admission(&status))
+    }
+
+    fn no_admission(&self, status: &Status) -> NoAdmission {
+        let (Self::Client(url) | Self::Peer(url)) = self;
+        let causes = std::iter::successors(status.source(), |cause| (*cause).source());
+        let cause = causes.last().map(ToString::to_string);
+        let why = format!("{url}: {}", cause.as_deref().unwrap_or(status.message()));
+        match (status.code(), self) {
+            // A status has a source error only if it was created locally, that is, if the connection failed.
+            _ if cause.is_some() => NoAdmission::Unreachable(why),
+            (Code::FailedPrecondition, _) => NoAdmission::Refused(why),
+            (Code::Unimplemented, Self::Client(_)) => NoAdmission::Refused(format!(
+                "{url} does not admit nodes: it is not a client URL of Holdfast, or that node runs an older version"
+            )),
+            // While its founders meet, a peer port serves nothing else.
+            (Code::Unimplemented, Self::Peer(_)) => NoAdmission::NotYet(format!(
+                "{url} admits no nodes yet: it is still starting, or runs an older version"
+            )),
+            _ => NoAdmission::NotYet(why),
+        }
     }
 }
 
@@ -142,4 +151,21 @@ pub(crate) fn connect(url: &str, dialer: &Dialer) -> Result<Channel, Status> {
         .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
         .timeout(limits::JOIN_WAIT_MAX);
     Ok(dialer.channel(&endpoint))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_lacks_the_method_is_asked_again_and_a_client_port_is_not() {
+        let (url, lacks) = ("http://a:1".to_owned(), Status::unimplemented(""));
+        let of_peer = Contact::Peer(url.clone()).no_admission(&lacks);
+        assert!(matches!(of_peer, NoAdmission::NotYet(_)), "{of_peer:?}");
+        let of_client = Contact::Client(url).no_admission(&lacks);
+        assert!(
+            matches!(of_client, NoAdmission::Refused(_)),
+            "{of_client:?}"
+        );
+    }
 }
