@@ -63,12 +63,11 @@ fn writes_go_on_in_time_after_a_far_leader_has_lost_its_large_packets() {
     assert!(output.contains(situation), "another run: {output}");
 }
 
-/// The failed leader's small entries still arrive, while each poll of the other voters takes 700 ms.
+/// The failed leader's small entries still arrive, while each poll of the other voters takes up to 700 ms.
 #[test]
 fn a_leader_that_goes_on_sending_does_not_delay_the_election_of_its_successor() {
-    let output = simulation("run 1978");
-    let situation = "Mixed [Distance, LargePacketsLost] since 6.207s, core [2, 3, 4, 5]";
-    assert!(output.contains(situation), "another run: {output}");
+    let output = simulation("search --seeds 16 --outage far-leader-with-wrong-mtu");
+    assert!(output.starts_with("16 seeds passed"), "{output}");
 }
 
 #[test]

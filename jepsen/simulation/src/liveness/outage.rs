@@ -62,6 +62,8 @@ pub enum Outage {
     FailoverWithoutDials,
     /// Each leader soon stands still for a moment.
     PausingLeaders,
+    /// A far leader loses its large packets. It is rare in `Mixed`, and no seed draws it by itself.
+    FarLeaderWithWrongMtu,
 }
 
 impl Outage {
@@ -135,7 +137,9 @@ impl Outage {
         let network = cluster.network.clone();
         let mut faults = self.draw_faults(cluster.settings.timers);
         let leader_probability = match self {
-            Self::OverloadedUplink | Self::FailoverWithoutDials => 1.0,
+            Self::OverloadedUplink | Self::FailoverWithoutDials | Self::FarLeaderWithWrongMtu => {
+                1.0
+            }
             Self::NoIdealLeader => 0.0,
             _ => 0.6,
         };
@@ -207,6 +211,13 @@ impl Outage {
                 ])]
             }
             Self::PausingLeaders => Vec::new(),
+            Self::FarLeaderWithWrongMtu => {
+                let distance = (timers == Timers::Default).then_some(Fault::Distance);
+                distance
+                    .into_iter()
+                    .chain([Fault::LargePacketsLost])
+                    .collect()
+            }
         }
     }
 }
