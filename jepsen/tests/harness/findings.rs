@@ -33,6 +33,7 @@ use crate::nodes::{self, MACHINE, holdfast};
 
 /// Long enough for the slowest fault to be injected or healed.
 const PATIENCE: Duration = Duration::from_secs(180);
+const VERDICT_WITHIN: Duration = Duration::from_secs(60);
 const CLUSTERS_AT_ONCE: usize = 3;
 
 /// What an operator must see while a fault lasts. After each fault, the verdict must be good.
@@ -48,9 +49,7 @@ enum Expected {
 fn expected(fault: Fault) -> Expected {
     use Fault::*;
     match fault {
-        Kill(Nodes::All) | Power(Nodes::All) | Pause(Nodes::All) | Restart(Nodes::All) => {
-            Expected::NoAnswer
-        }
+        Kill(Nodes::All) | Power(Nodes::All) | Pause(Nodes::All) => Expected::NoAnswer,
         KillStaggered | KillLeaderLast | PowerStalled => Expected::NoAnswer,
         Kill(Nodes::Majority) | Pause(Nodes::Majority) => {
             Expected::Findings(&[KeyspaceDown, NodeDown])
@@ -58,28 +57,29 @@ fn expected(fault: Fault) -> Expected {
         Kill(Nodes::Zone) | Pause(Nodes::Zone) | Power(Nodes::Zone) | ZoneCut => {
             Expected::Findings(&[ZoneLost, NodeDown, KeyspaceAtRisk])
         }
-        Kill(_) | Pause(_) | Power(_) | Restart(_) | KillSilently | LaggingCandidate
-        | FailFsync => Expected::Findings(&[NodeDown, KeyspaceAtRisk]),
+        Kill(_) | Pause(_) | Power(_) | KillSilently | LaggingCandidate | FailFsync => {
+            Expected::Findings(&[NodeDown, KeyspaceAtRisk])
+        }
         IsolateOne | PartitionOne | PartitionLeader | PartitionHalves | PartitionOneWay => {
             Expected::Findings(&[NodeDown, KeyspaceAtRisk])
         }
         // Each node is up, but the loss of one more would stop a keyspace.
         PartitionRing | PartitionDirection | DirectionFollowers | DirectionFromLeader
-        | DirectionToLeader => Expected::Findings(&[LinkDown]),
+        | DirectionToLeader | LoseAnswers => Expected::Findings(&[LinkDown]),
         LargePackets(_) | HangDisk | SlowInstall => Expected::Findings(&[KeyspaceAtRisk]),
         SlowDisksFailover => Expected::Findings(&[DiskSlow, NodeDown]),
-        FullDisk(_) => Expected::Findings(&[DiskFull]),
+        // The harness leaves no byte free, so the node exits.
+        FullDisk(Nodes::All) => Expected::NoAnswer,
+        FullDisk(_) => Expected::Findings(&[NodeDown, KeyspaceAtRisk]),
         // The cluster cannot know that clients do not reach a node. The operator's own path works here.
         PartitionClients => Expected::Good,
-        ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | LoseAnswers | ClockJump
-        | ClockSkew | SlowFsync(_) | StallDisk(_) | FullLog | IdleConnections | BusyMachine => {
-            Expected::Good
-        }
+        ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | ClockJump | ClockSkew
+        | SlowFsync(_) | StallDisk(_) | FullLog | IdleConnections | BusyMachine => Expected::Good,
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower | OldCopyLeader => {
             Expected::Good
         }
-        Upgrade | Compact | Defrag | FlipSwitches | MoveLeader | MoveHome | ChangeVoters | Join
-        | Remove => Expected::Good,
+        Restart(_) | Upgrade | Compact | Defrag | FlipSwitches | MoveLeader | MoveHome
+        | ChangeVoters | Join | Remove => Expected::Good,
     }
 }
 
@@ -92,7 +92,8 @@ async fn start(fault: Fault, dir: &Path) -> Arc<dyn Cluster> {
     };
     let mut spares = Vec::new();
     match fault {
-        Fault::ChangeVoters | Fault::Remove => options.nodes = 5,
+        Fault::ChangeVoters => options.nodes = 5,
+        Fault::Remove => (options.nodes, options.zones) = (4, Some(3)),
         Fault::Join => spares.push("zone-a".to_owned()),
         Fault::Upgrade => options.set_up.old_bin = Some(holdfast()),
         Fault::FullDisk(_) => options.set_up.disk_images = true,
@@ -156,8 +157,11 @@ async fn check_status(cluster: &dyn Cluster, expected: Expected) -> Result<(), S
 }
 
 /// Unlike the usual wait, this does not panic, so that one run shows all wrong rows.
-async fn until(probe: impl AsyncFn() -> Result<(), String>) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+async fn until(
+    patience: Duration,
+    probe: impl AsyncFn() -> Result<(), String>,
+) -> Result<(), String> {
+    let deadline = Instant::now() + patience;
     loop {
         match probe().await {
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(500)).await,
@@ -186,8 +190,12 @@ async fn compare(fault: Fault, cluster: &Arc<dyn Cluster>, dir: &Path) -> Result
         .await
         .unwrap();
     let _writers = write(&**cluster, &keyspace);
-    let until_status =
-        async |expected| until(async || check_status(&**cluster, expected).await).await;
+    let until_status = async |expected| {
+        until(VERDICT_WITHIN, async || {
+            check_status(&**cluster, expected).await
+        })
+        .await
+    };
     until_status(Expected::Good)
         .await
         .map_err(|why| format!("before: {why}"))?;
@@ -209,7 +217,7 @@ async fn compare(fault: Fault, cluster: &Arc<dyn Cluster>, dir: &Path) -> Result
     let (stop, stopped) = watch::channel(false);
     let running = tokio::spawn(run_nemesis(Arc::new(shared), nemesis, 0, stopped));
     let during = async {
-        until(async || has_reached(&recorder, Phase::Broken)).await?;
+        until(PATIENCE, async || has_reached(&recorder, Phase::Broken)).await?;
         until_status(expected(fault)).await
     };
     let during = during.await;

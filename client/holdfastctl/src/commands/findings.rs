@@ -39,12 +39,17 @@ impl Reports {
         }
     }
 
-    pub fn judge(&self, overview: Result<&OverviewResponse, &Error>) -> Vec<Finding> {
+    pub fn judge(
+        &self,
+        overview: Result<&OverviewResponse, &Error>,
+        led_nodes: &[u64],
+    ) -> Vec<Finding> {
         let overview = overview.map_err(ToString::to_string);
         judge(Facts {
             overview: overview.as_ref().copied().map_err(String::as_str),
             activity: self.activity.as_ref().map_err(String::as_str),
             budgets: &self.budgets,
+            led_nodes,
         })
     }
 }
@@ -52,7 +57,7 @@ impl Reports {
 /// Returns all findings of a cluster.
 pub async fn fetch(client: &Client) -> Vec<Finding> {
     let (overview, reports) = tokio::join!(client.placement_overview(), Reports::fetch(client));
-    reports.judge(overview.as_ref())
+    reports.judge(overview.as_ref(), &[])
 }
 
 fn severity(severity: Severity) -> &'static str {

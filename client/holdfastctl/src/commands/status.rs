@@ -102,9 +102,15 @@ pub async fn status(
             notes.ask_at(client, *id, &row.endpoint).await;
         }
     }
+    let is_led = |row: &Row| row.status.as_ref().is_ok_and(|it| it.leader != 0);
+    let led_nodes = Vec::from_iter(
+        rows.iter()
+            .filter(|(_, row)| is_led(row))
+            .map(|(id, _)| *id),
+    );
     let judged = reports.as_ref().zip(placement.as_ref());
     let mut findings = judged
-        .map(|(reports, it)| reports.judge(Ok(it)))
+        .map(|(reports, it)| reports.judge(Ok(it), &led_nodes))
         .unwrap_or_default();
     if args.check {
         findings.extend(unreached(&nodes, &rows).map(|(id, why)| Kind::Unknown.of_node(id, why)));

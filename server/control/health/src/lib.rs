@@ -35,11 +35,13 @@ pub struct Facts<'a> {
     pub activity: Result<&'a ActivityResponse, &'a str>,
     /// Empty if they are not known. They only cause notices.
     pub budgets: &'a [Budget],
+    /// The nodes that have told the caller itself that they have a leader. Empty if it has not asked them.
+    pub led_nodes: &'a [u64],
 }
 
 /// Returns all findings, the most severe first.
 pub fn judge(facts: Facts<'_>) -> Vec<Finding> {
-    let links = facts.activity.map(DeadLinks::of).unwrap_or_default();
+    let links = DeadLinks::of(facts);
     let mut findings = Vec::from_iter(links.findings());
     match facts.overview {
         Ok(overview) => {

@@ -5,53 +5,80 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::v1::{ActivityResponse, Finding};
+use holdfast_proto::v1::{ActivityResponse, Finding, NodeHealth, OverviewResponse};
 
-use crate::{Kind, limits};
+use crate::{Facts, Kind, limits};
 
-/// Each node that does not hear a peer, with that peer.
-#[derive(Default)]
-pub(crate) struct DeadLinks(BTreeSet<(u64, u64)>);
+/// The links that are down.
+pub(crate) struct DeadLinks {
+    /// Each node that reports that it does not hear a peer, with that peer.
+    reported: BTreeSet<(u64, u64)>,
+    /// The nodes that serve, although the overview has them down, and lacks a leader.
+    beyond_overview: Vec<u64>,
+}
 
 impl DeadLinks {
-    pub(crate) fn of(activity: &ActivityResponse) -> Self {
-        let members = activity
-            .nodes
-            .iter()
-            .filter_map(|it| Some((it.member.as_ref()?.id, it)));
-        let members = BTreeMap::from_iter(members);
-        let unheard_by = Vec::from_iter(
-            members
-                .iter()
-                .filter_map(|(id, it)| Some((*id, &it.condition.as_ref()?.unheard_peers_ms))),
-        );
-        // A node that has sent a report is its own witness.
-        let has_witness = |peer| unheard_by.iter().any(|(_, it)| !it.contains_key(peer));
-        let mut links = BTreeSet::new();
-        for (id, unheard) in &unheard_by {
-            for (peer, ms) in *unheard {
-                if *ms > limits::LINK_DOWN_MS_MAX && members.contains_key(peer) && has_witness(peer)
-                {
-                    links.insert((*id, *peer));
-                }
-            }
+    pub(crate) fn of(facts: Facts<'_>) -> Self {
+        let beyond = |overview| beyond_overview(overview, facts.led_nodes);
+        Self {
+            reported: facts.activity.map(reported).unwrap_or_default(),
+            beyond_overview: facts.overview.map(beyond).unwrap_or_default(),
         }
-        Self(links)
     }
 
     /// Returns whether a dead link has this node at one of its ends. The node is then known to be up.
     pub(crate) fn end_at(&self, node: u64) -> bool {
-        self.0
-            .iter()
-            .any(|(one, other)| node == *one || node == *other)
+        let is_end = |(one, other): &(u64, u64)| node == *one || node == *other;
+        self.reported.iter().any(is_end) || self.beyond_overview.contains(&node)
     }
 
     pub(crate) fn findings(&self) -> impl Iterator<Item = Finding> {
-        self.0.iter().map(|(id, peer)| {
-            let text = format!(
-                "it does not hear node {peer}, which is up; check the network between them"
-            );
-            Kind::LinkDown.of_node(*id, text)
-        })
+        const ADVICE: &str = "check the network and the certificates between them";
+        let reported = self.reported.iter().map(|(id, peer)| {
+            Kind::LinkDown.of_node(
+                *id,
+                format!("it does not hear node {peer}, which is up; {ADVICE}"),
+            )
+        });
+        let beyond = self.beyond_overview.iter().map(|id| {
+            Kind::LinkDown.because(format!(
+                "the node that has answered does not hear node {id}, which serves; {ADVICE}"
+            ))
+        });
+        reported.chain(beyond)
     }
+}
+
+fn reported(activity: &ActivityResponse) -> BTreeSet<(u64, u64)> {
+    let members = activity
+        .nodes
+        .iter()
+        .filter_map(|it| Some((it.member.as_ref()?.id, it)));
+    let members = BTreeMap::from_iter(members);
+    let unheard_by = members
+        .iter()
+        .filter_map(|(id, it)| Some((*id, &it.condition.as_ref()?.unheard_peers_ms)));
+    let unheard_by = Vec::from_iter(unheard_by);
+    // A node that has sent a report is its own witness.
+    let has_witness = |peer| unheard_by.iter().any(|(_, it)| !it.contains_key(peer));
+    let mut links = BTreeSet::new();
+    for (id, unheard) in &unheard_by {
+        for (peer, ms) in *unheard {
+            if *ms > limits::LINK_DOWN_MS_MAX && members.contains_key(peer) && has_witness(peer) {
+                links.insert((*id, *peer));
+            }
+        }
+    }
+    links
+}
+
+fn beyond_overview(overview: &OverviewResponse, led_nodes: &[u64]) -> Vec<u64> {
+    let lacks_leader = overview.keyspaces.iter().any(|it| it.leader == 0);
+    let down = overview
+        .nodes
+        .iter()
+        .filter(|it| lacks_leader && it.health() == NodeHealth::Down);
+    down.map(|it| it.id)
+        .filter(|id| led_nodes.contains(id))
+        .collect()
 }

@@ -10,6 +10,7 @@ struct Cluster {
     overview: OverviewResponse,
     activity: ActivityResponse,
     budget: Budget,
+    led_nodes: Vec<u64>,
 }
 
 impl Cluster {
@@ -61,6 +62,7 @@ impl Cluster {
                 restores: Vec::new(),
             },
             budget: Budget::default(),
+            led_nodes: Vec::new(),
         }
     }
 
@@ -93,6 +95,7 @@ impl Cluster {
             overview: Ok(&self.overview),
             activity: Ok(&self.activity),
             budgets: std::slice::from_ref(&self.budget),
+            led_nodes: &self.led_nodes,
         }
     }
 }
@@ -119,6 +122,11 @@ fn each_fact_causes_exactly_its_findings() {
             it.overview.keyspaces[0].risks.push("no quorum: 2 of 3".into());
             it.unhear(0, 3, 9000).kill(2);
         }, &[LinkDown, Unknown]),
+        (|it| {
+            it.overview.keyspaces[0].risks.push("no quorum: 1 of 3".into());
+            (it.overview.keyspaces[0].leader, it.led_nodes) = (0, vec![2, 3]);
+            (1..3).for_each(|at| it.kill(at));
+        }, &[LinkDown, LinkDown, Unknown]),
         (|it| _ = it.condition().shared_settings.insert("auth.token".into(), "jwt".into()), &[SettingsDiffer]),
         (|it| it.unhear(0, 2, 9000).unhear(2, 2, 500).kill(1), &[NodeDown]),
         (|it| it.activity.nodes[1].has_answered = false, &[Unknown]),

@@ -16,7 +16,7 @@ fn a_file_on_one_disk_gives_root_a_new_password_once() {
         ] {
             fs::write(&file, content).unwrap();
             cluster.node_mut(2).term().await;
-            cluster.start_and_wait(2).await;
+            cluster.node_mut(2).start();
             cluster.node(2).until_line(0, &[logged]).await;
         }
         assert!(!file.exists());

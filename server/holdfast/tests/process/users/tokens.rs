@@ -94,7 +94,11 @@ fn a_token_that_use_has_kept_alive_outlasts_a_crash() {
             tokio::time::sleep(LIFE / 50).await;
         }
         cluster.node_mut(1).kill9();
-        cluster.start_and_wait(1).await;
+        cluster.node_mut(1).start();
+        until("the node serves", PATIENCE, async || {
+            root.get("a/1").await.map_err(|error| error.to_string())
+        })
+        .await;
         read(&cluster, &used).await.unwrap();
         assert_eq!(
             read(&cluster, &idle).await.unwrap_err().code(),
