@@ -279,7 +279,7 @@ mod needs_go {
     use super::*;
 
     #[test]
-    #[ignore = "needs go in PATH, and etcd's client in GOPATH"]
+    #[ignore = "needs go in PATH"]
     fn the_wrong_shop_has_all_three_hazards_and_the_right_one_none() {
         let (_shared, dir) = (MACHINE.blocking_read(), tempdir().unwrap());
         let script = format!(
@@ -287,7 +287,7 @@ mod needs_go {
             dir.path().display()
         );
         let mut build = Command::new("sh");
-        build.args(["-c", &script]).env("GO111MODULE", "off");
+        build.args(["-c", &script]);
         let built = build
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/shop"))
             .output()

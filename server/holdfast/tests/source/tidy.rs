@@ -8,7 +8,12 @@ use std::{
 };
 
 /// Directories that the commands in the manual create in a clone.
-const GENERATED: [&str; 3] = ["target", "holdfast-data", "holdfast-jepsen-runs"];
+const GENERATED: [&str; 4] = [
+    "target",
+    "jepsen/judges/jetcd/target",
+    "holdfast-data",
+    "holdfast-jepsen-runs",
+];
 
 /// The line limit of a source file, so that it can be read in one go.
 const LINES_MAX: usize = 500;

@@ -48,12 +48,12 @@ pub fn samples(page: &str) -> Vec<Sample> {
                 command(line, Some(output))
             })),
             "toml" => samples.push(Sample::Config(body.to_owned())),
-            "go" | "js" | "python" | "rust" => samples.push(Sample::Program {
+            "go" | "java" | "js" | "python" | "rust" => samples.push(Sample::Program {
                 language: language.to_owned(),
                 text: body.to_owned(),
             }),
-            // These blocks are not tested: drawings, and code that needs a JVM with libraries.
-            "text" | "clojure" | "java" => {}
+            // These blocks are not tested: drawings, and code that needs Jepsen.
+            "text" | "clojure" => {}
             _ => panic!("{page}: no check for a block of `{language}`"),
         }
     }

@@ -31,6 +31,18 @@ pub fn endpoint(terminal: &Terminal) -> String {
     terminal.run("printf %s $HOLDFAST_ENDPOINTS")
 }
 
+/// Vets and builds the Go files of the terminal's directory, with the versions that the shop has pinned.
+pub fn build_go(terminal: &Terminal, program: &str) {
+    for file in ["go.mod", "go.sum"] {
+        let pinned = repository().join("jepsen/shop").join(file);
+        fs::copy(pinned, terminal.directory().join(file)).unwrap();
+    }
+    run_tool(
+        terminal,
+        &format!("go vet *.go && go build -o {program} *.go"),
+    );
+}
+
 /// Runs a command with the environment of the test, which tells the tools where their libraries are.
 pub fn run_tool(terminal: &Terminal, line: &str) -> String {
     let mut command = Command::new("bash");
@@ -136,19 +148,36 @@ mod needs_go {
     use super::*;
 
     #[test]
-    #[ignore = "needs go in PATH, and etcd's client in GOPATH"]
+    #[ignore = "needs go in PATH"]
     fn the_go_program_works() {
         let _shared = MACHINE.read();
         let mut terminal = Terminal::new();
         fs::write(terminal.directory().join("main.go"), program("go")).unwrap();
         assert_eq!(run_tool(&terminal, "gofmt -d main.go"), "");
-        run_tool(
-            &terminal,
-            "export GO111MODULE=off; go vet main.go && go build main.go",
-        );
+        build_go(&terminal, "main");
         terminal.ensure_cluster();
         assert_eq!(run_tool(&terminal, "./main"), "hello from Go\n");
         assert_greeting(&terminal, "Go");
+    }
+}
+
+mod needs_java {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs java and mvn in PATH"]
+    fn the_java_program_works() {
+        let _shared = MACHINE.read();
+        let mut terminal = Terminal::new();
+        fs::write(terminal.directory().join("Greet.java"), program("java")).unwrap();
+        let pom = repository().join("jepsen/judges/jetcd/pom.xml");
+        let list = "dependency:build-classpath -Dmdep.outputFile=\"$PWD/classpath\"";
+        run_tool(
+            &terminal,
+            &format!("mvn -q -B -f '{}' {list}", pom.display()),
+        );
+        let command = "java -cp \"$(cat classpath)\" Greet.java";
+        greets_through_the_loss_of_a_zone(&mut terminal, command, "Java");
     }
 }
 

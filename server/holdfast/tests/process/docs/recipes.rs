@@ -9,7 +9,7 @@ use holdfast_client::Client;
 use holdfast_testing::wait::PATIENCE;
 
 use super::{
-    programs::{RECIPES, endpoint, program_of, run_tool},
+    programs::{RECIPES, build_go, endpoint, program_of, run_tool},
     terminal::Terminal,
 };
 use crate::harness::{MACHINE, run};
@@ -47,15 +47,12 @@ mod needs_go {
     use super::*;
 
     #[test]
-    #[ignore = "needs go in PATH, and etcd's client in GOPATH"]
+    #[ignore = "needs go in PATH"]
     fn the_go_recipes_work() {
         let _shared = MACHINE.read();
         let mut terminal = terminal_with("go", "go", include_str!("recipes/check.go"));
         assert_eq!(run_tool(&terminal, "gofmt -d *.go"), "");
-        run_tool(
-            &terminal,
-            "export GO111MODULE=off; go vet *.go && go build -o check *.go",
-        );
+        build_go(&terminal, "check");
         terminal.start_cluster(ONE_NODE);
         run_tool(&terminal, "./check");
     }
