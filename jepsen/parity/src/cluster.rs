@@ -141,7 +141,7 @@ impl Program {
         let flags = if is_etcd {
             let state = if seat.is_founder { "new" } else { "existing" };
             format!(
-                "--name node-{id} --log-level error --quota-backend-bytes 8589934592 \
+                "--name node-{id} --log-level error \
                  --listen-client-urls http://{client} --advertise-client-urls http://{client} \
                  --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
                  --initial-cluster {members} --initial-cluster-state {state}"
@@ -152,14 +152,16 @@ impl Program {
             } else {
                 format!("--name node-{id} --join {members}")
             };
-            format!(
-                "start {entry} --zone zone-{zone} --client-addr {client} --peer-addr {peer} \
-                 --worker-threads 1"
-            )
+            format!("start {entry} --zone zone-{zone} --client-addr {client} --peer-addr {peer}")
         };
         let scheme = if self.has_tls { "https:" } else { "http:" };
         command.args(flags.replace("http:", scheme).split(' '));
         command.arg("--data-dir").arg(data).args(&self.flags);
+        match purpose {
+            Purpose::Defaults => {}
+            _ if is_etcd => _ = command.arg("--quota-backend-bytes=8589934592"),
+            _ => _ = command.arg("--worker-threads=1"),
+        }
         if is_etcd && purpose == Purpose::Answers {
             command.args(["--unsafe-no-fsync", "--snapshot-count=10000"]);
             command.env("GOMAXPROCS", "1").env("GOGC", "400");
@@ -203,6 +205,8 @@ pub enum Purpose {
     Answers,
     /// The cluster is used for benchmarks. Data is synced to the temporary directory.
     Measurement,
+    /// Like [`Self::Measurement`], but each server has its default settings.
+    Defaults,
 }
 
 /// One server process.

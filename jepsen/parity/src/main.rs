@@ -16,6 +16,7 @@ mod failover;
 mod faults;
 mod fill;
 mod go_client;
+mod headline;
 mod healing;
 mod keyspaces;
 mod kubernetes;
@@ -58,6 +59,8 @@ enum Command {
     TakeOvers(runbooks::take_overs::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
+    /// Measure puts and gets on both servers with etcd's own tool, and the loads of etcd's performance page
+    Headline(headline::Options),
     /// Measure puts and gets on both servers through a stock client library
     Speed(speed::Options),
     /// Measure the load of a Kubernetes API server on both servers
@@ -148,6 +151,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Runbooks(options) => runbooks::run(&options).await,
             Command::TakeOvers(options) => runbooks::take_overs::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
+            Command::Headline(options) => headline::run(&options).await.map(|()| true),
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),
             Command::ControlPlane(options) => kubernetes::control_plane::run(&options)

@@ -47,7 +47,7 @@ pub struct Options {
     #[arg(long, default_value = "2s", value_parser = holdfast_units::time)]
     duration: Duration,
     /// Compact at this interval during each round, up to the revision of the interval before, as Kubernetes does. 0s: never
-    #[arg(long, default_value = "1s", value_parser = holdfast_units::time)]
+    #[arg(long, default_value = "0s", value_parser = holdfast_units::time)]
     compact_every: Duration,
     /// Then restart all nodes, and print a second table. Its gets run first, on cold caches
     #[arg(long)]

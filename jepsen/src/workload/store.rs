@@ -145,6 +145,14 @@ pub enum Unreadable {
     /// The response contains a value that this run did not write.
     #[error("value {0:?}")]
     Value(String),
+    /// A read at a past revision has returned a later version.
+    #[error("a read at revision {asked} has a version of revision {found}")]
+    LaterVersion {
+        /// The revision of the request.
+        asked: i64,
+        /// The revision at which the returned version was written.
+        found: i64,
+    },
     /// Only one of a lease's two keys exists, although they are created and deleted together.
     #[error("key {0:?} exists without the other key of its lease")]
     PartOfLease(String),

@@ -161,6 +161,11 @@ pub(super) const BUGS: &[Bug] = &[
         "quorum-lost",
     ),
     bug(
+        "past-read-sees-next-revision",
+        "a read at a past revision sees one revision more",
+        "counter-snapshot",
+    ),
+    bug(
         "restore-sets-revisions-back",
         "a restored keyspace continues at the revision of its backup",
         "restore-in-place",

@@ -69,8 +69,15 @@ impl Store {
                 Err(error) => return Err(Completion::read_failed(&error)),
             };
             let Some(kv) = answer.kvs.first() else { break };
+            if kv.mod_revision > at {
+                let (asked, found) = (at, kv.mod_revision);
+                return Err(Completion::unreadable(Unreadable::LaterVersion {
+                    asked,
+                    found,
+                }));
+            }
             versions.push(self.numbered(kv).map_err(Completion::unreadable)?);
-            at = at.min(kv.mod_revision) - 1;
+            at = kv.mod_revision - 1;
         }
         Ok(Span {
             versions,

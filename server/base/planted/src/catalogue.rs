@@ -95,6 +95,7 @@ bugs! {
     OneQuorumProvesAll = "one-quorum-proves-all": "a node that one group's quorum has confirmed votes in all groups",
     OnlyFirstOperationChecked = "only-first-operation-checked":
         "only the first operation of a transaction needs a permission",
+    PastReadSeesNextRevision = "past-read-sees-next-revision": "a read at a past revision sees one revision more",
     QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
     QuorumReadIgnoresMembership = "quorum-read-ignores-membership":
         "voters with another membership count for a read from the nearest quorum",

@@ -248,6 +248,10 @@ impl KvService {
         let shape = ReadShape::of_range(request.get_ref());
         let (mut answer, term, beside) = self
             .read(request, shape, |state, revisions, request| {
+                planted!(PastReadSeesNextRevision => if (1..revisions.current).contains(&request.revision) {
+                    let next = RangeRequest { revision: request.revision + 1, ..request.clone() };
+                    return mvcc::range(state, revisions, &next);
+                });
                 mvcc::range(state, revisions, request)
             })
             .await?;

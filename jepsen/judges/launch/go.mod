@@ -1,0 +1,3 @@
+module holdfast/judges/launch
+
+go 1.26.0
