@@ -37,7 +37,7 @@ pub enum Change {
         user: String,
         password_hash: String,
     },
-    /// Has no call. It also gives a password to a `root` that had only a certificate.
+    /// No RPC makes this change. Unlike `SetPassword`, it also works for a `root` that has no password.
     ResetRootPassword {
         password_hash: String,
     },

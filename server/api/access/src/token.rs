@@ -60,7 +60,7 @@ struct Verified {
     secret: Bytes,
 }
 
-/// The expiry times of the tokens that use has extended. The keys are hashes, so they let nobody in.
+/// The extended expiry time of each token, by the token's hash. A hash cannot be used to authenticate.
 pub type Extensions = BTreeMap<String, u64>;
 
 /// Issues and verifies the tokens of one node.
@@ -97,7 +97,7 @@ impl Tokens {
         })
     }
 
-    /// Goes on with the extensions from before a restart. None lasts longer than a use at `now` would make it.
+    /// Restores the extensions that were saved before a restart. Each is capped at one token lifetime from `now`.
     #[must_use]
     pub fn resume(self, mut earlier: Extensions, now: SystemTime) -> Self {
         let end_max = seconds(now).saturating_add(self.life_seconds);

@@ -102,7 +102,7 @@ impl Access {
         })
     }
 
-    /// Saves how far use has extended the tokens. A node does that when it stops.
+    /// Saves the extended expiry times of tokens. The node calls this when it stops.
     pub async fn save_tokens(&self) {
         self.token_file.save(&self.tokens).await;
     }

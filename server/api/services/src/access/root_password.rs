@@ -1,6 +1,6 @@
-//! The way back for an operator who has lost the password of `root`: a file in the data directory of any member.
+//! Resets a lost password of `root` from a file in the data directory of any member.
 //!
-//! This adds no right. Whoever can write there can also read the secret with which nodes sign for their callers.
+//! This grants no new access: the data directory already holds the cluster's secret, which can sign requests as `root`.
 
 use std::{fs, path::Path, time::Instant};
 

@@ -1,4 +1,4 @@
-//! The file `tokens.json`: until when use has extended each simple token on this node.
+//! The file `tokens.json`: the extended expiry times of the simple tokens that were used on this node.
 //!
 //! It is written ten times in the life of a token, if it has changed, and at a stop. So a crash takes at most a tenth
 //! from the life of a token. The file is safe to delete.
