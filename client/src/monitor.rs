@@ -14,6 +14,11 @@ impl Client {
         self.read_from_upgraded(ActivityRequest {}).await
     }
 
+    /// Like [`Self::activity`], as the node at `endpoint` collects it, without retries or failover.
+    pub async fn activity_at(&self, endpoint: &str) -> Result<ActivityResponse> {
+        self.ask(endpoint, ActivityRequest {}).await
+    }
+
     /// Returns the error budgets of the keyspaces that have objectives. Needs no quorum.
     pub async fn budgets(&self) -> Result<BudgetsResponse> {
         self.read_from_upgraded(BudgetsRequest {}).await

@@ -13,6 +13,11 @@ impl Client {
         self.run(OverviewRequest {}).await
     }
 
+    /// Like [`Self::placement_overview`], as the node at `endpoint` sees it, without retries or failover.
+    pub async fn placement_overview_at(&self, endpoint: &str) -> Result<OverviewResponse> {
+        self.ask(endpoint, OverviewRequest {}).await
+    }
+
     /// Returns the reasons for a keyspace's leader and voters, and what a pending move is waiting for.
     pub async fn explain_placement(&self, keyspace: &str) -> Result<Explanation> {
         let keyspace = keyspace.to_owned();

@@ -48,7 +48,7 @@ pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
         overview: overview.as_ref().map_err(String::as_str),
         activity: activity.as_ref().map_err(String::as_str),
         budgets: &[],
-        led_nodes: &[],
+        calls: &[],
     });
     let stoppers = [
         NodeDown,

@@ -34,6 +34,9 @@ use crate::nodes::{self, MACHINE, holdfast};
 /// Long enough for the slowest fault to be injected or healed.
 const PATIENCE: Duration = Duration::from_secs(180);
 const VERDICT_WITHIN: Duration = Duration::from_secs(60);
+/// A good verdict must last this long, because a fault may take some seconds to show.
+const GOOD_FOR: Duration = Duration::from_secs(6);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CLUSTERS_AT_ONCE: usize = 3;
 
 /// What an operator must see while a fault lasts. After each fault, the verdict must be good.
@@ -71,10 +74,9 @@ fn expected(fault: Fault) -> Expected {
         // The harness leaves no byte free, so the node exits.
         FullDisk(Nodes::All) => Expected::NoAnswer,
         FullDisk(_) => Expected::Findings(&[NodeDown, KeyspaceAtRisk]),
-        // The cluster cannot know that clients do not reach a node. The operator's own path works here.
-        PartitionClients => Expected::Good,
-        ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | ClockJump | ClockSkew
-        | SlowFsync(_) | StallDisk(_) | FullLog | IdleConnections | BusyMachine => Expected::Good,
+        PartitionClients | ClockJump | ClockSkew => Expected::Findings(&[NodeFaulty]),
+        ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | SlowFsync(_)
+        | StallDisk(_) | FullLog | IdleConnections | BusyMachine => Expected::Good,
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower | OldCopyLeader => {
             Expected::Good
         }
@@ -156,6 +158,15 @@ async fn check_status(cluster: &dyn Cluster, expected: Expected) -> Result<(), S
     is_right.then_some(()).ok_or_else(seen)
 }
 
+async fn stays_good(cluster: &dyn Cluster) -> Result<(), String> {
+    let end = Instant::now() + GOOD_FOR;
+    while Instant::now() < end {
+        check_status(cluster, Expected::Good).await?;
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// Unlike the usual wait, this does not panic, so that one run shows all wrong rows.
 async fn until(
     patience: Duration,
@@ -164,7 +175,7 @@ async fn until(
     let deadline = Instant::now() + patience;
     loop {
         match probe().await {
-            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(500)).await,
+            Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             result => return result,
         }
     }
@@ -176,7 +187,7 @@ fn has_reached(recorder: &Recorder, phase: Phase) -> Result<(), String> {
         let has_reached = events.iter().any(|it| is_it(&it.what));
         has_reached
             .then_some(())
-            .ok_or_else(|| format!("not {phase:?}: {:?}", events.last()))
+            .ok_or_else(|| format!("not {phase:?}: {events:?}"))
     })
 }
 
@@ -218,7 +229,10 @@ async fn compare(fault: Fault, cluster: &Arc<dyn Cluster>, dir: &Path) -> Result
     let running = tokio::spawn(run_nemesis(Arc::new(shared), nemesis, 0, stopped));
     let during = async {
         until(PATIENCE, async || has_reached(&recorder, Phase::Broken)).await?;
-        until_status(expected(fault)).await
+        match expected(fault) {
+            Expected::Good => until(VERDICT_WITHIN, async || stays_good(&**cluster).await).await,
+            other => until_status(other).await,
+        }
     };
     let during = during.await;
     stop.send_replace(true);

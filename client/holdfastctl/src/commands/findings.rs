@@ -8,7 +8,7 @@ use holdfast_client::{
     Client, Error,
     proto::v1::{ActivityResponse, Budget, Finding, OverviewResponse, Severity},
 };
-use holdfast_health::{Facts, judge};
+use holdfast_health::{Call, Facts, judge};
 use serde_json::{Value, json};
 
 use super::{naming, operate::is_unsupported};
@@ -25,9 +25,16 @@ pub struct Reports {
 }
 
 impl Reports {
-    pub async fn fetch(client: &Client) -> Self {
+    /// Has the node at `endpoint` collect the reports, or else any node.
+    pub async fn fetch(client: &Client, endpoint: Option<&str>) -> Self {
         let client = client.with_timeout(TIMEOUT);
-        let (activity, budgets) = tokio::join!(client.activity(), client.budgets());
+        let activity = async {
+            match endpoint {
+                Some(endpoint) => client.activity_at(endpoint).await,
+                None => client.activity().await,
+            }
+        };
+        let (activity, budgets) = tokio::join!(activity, client.budgets());
         let activity = match activity {
             // A version without that call makes no backups either.
             Err(error) if is_unsupported(&error) => Ok(ActivityResponse::default()),
@@ -42,21 +49,22 @@ impl Reports {
     pub fn judge(
         &self,
         overview: Result<&OverviewResponse, &Error>,
-        led_nodes: &[u64],
+        calls: &[Call],
     ) -> Vec<Finding> {
         let overview = overview.map_err(ToString::to_string);
         judge(Facts {
             overview: overview.as_ref().copied().map_err(String::as_str),
             activity: self.activity.as_ref().map_err(String::as_str),
             budgets: &self.budgets,
-            led_nodes,
+            calls,
         })
     }
 }
 
 /// Returns all findings of a cluster.
 pub async fn fetch(client: &Client) -> Vec<Finding> {
-    let (overview, reports) = tokio::join!(client.placement_overview(), Reports::fetch(client));
+    let (overview, reports) =
+        tokio::join!(client.placement_overview(), Reports::fetch(client, None));
     reports.judge(overview.as_ref(), &[])
 }
 

@@ -9,6 +9,7 @@
 //! etcd has no zones and no placement, so only the state of its endpoints is shown.
 
 mod backups;
+mod calls;
 mod endpoints;
 mod restores;
 mod topology;
@@ -18,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join_all};
 use holdfast_client::{
     Client, Error, ErrorKind,
     proto::{
@@ -26,7 +27,7 @@ use holdfast_client::{
         v1::{ActivityResponse, Finding, Node, NodeHealth, OverviewResponse},
     },
 };
-use holdfast_health::{Kind, Verdict};
+use holdfast_health::{Kind, Verdict, blind_spots};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
@@ -45,6 +46,8 @@ use crate::{
 
 /// The request timeout for a node that the cluster reports as down.
 const DOWN_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// The timeout of a request that repeats an answered one, at another node or address.
+const SECOND_OPINION_WITHIN: Duration = Duration::from_secs(3);
 
 /// The responses of one node to the requests of `status`.
 struct Row {
@@ -74,7 +77,7 @@ pub async fn status(
     let (given, dialer) = (&global.endpoints, global.dialer()?);
     let (nodes, overview) = tokio::join!(nodes(client), overview(client));
     let nodes = nodes?;
-    let placement = match overview {
+    let mut placement = match overview {
         None if args.check => {
             let what = "--check: this server has no placement, so it does not know what is at risk";
             return Err(Failure::usage(what));
@@ -88,10 +91,11 @@ pub async fn status(
             None
         }
     };
-    let (rows, mut notes, reports) = tokio::join!(
+    let (rows, mut notes, mut reports, outsiders) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
         Notes::ask(client, &dialer, &nodes),
-        OptionFuture::from(placement.as_ref().map(|_| Reports::fetch(client))),
+        OptionFuture::from(placement.as_ref().map(|_| Reports::fetch(client, None))),
+        calls::outsiders(client, &nodes, placement.as_ref()),
     );
     let mut rows = rows?;
     for (id, row) in rows.iter().filter(|(_, row)| row.status.is_ok()) {
@@ -102,19 +106,19 @@ pub async fn status(
             notes.ask_at(client, *id, &row.endpoint).await;
         }
     }
-    let is_led = |row: &Row| row.status.as_ref().is_ok_and(|it| it.leader != 0);
-    let led_nodes = Vec::from_iter(
-        rows.iter()
-            .filter(|(_, row)| is_led(row))
-            .map(|(id, _)| *id),
-    );
+    if let Some(first) = &placement
+        && let Some((endpoint, wider)) = wider_overview(client, first, &rows).await
+    {
+        (placement, reports) = (
+            Some(wider),
+            Some(Reports::fetch(client, Some(endpoint)).await),
+        );
+    }
+    let calls = calls::all(client, &nodes, &rows, outsiders).await;
     let judged = reports.as_ref().zip(placement.as_ref());
     let mut findings = judged
-        .map(|(reports, it)| reports.judge(Ok(it), &led_nodes))
+        .map(|(reports, it)| reports.judge(Ok(it), &calls))
         .unwrap_or_default();
-    if args.check {
-        findings.extend(unreached(&nodes, &rows).map(|(id, why)| Kind::Unknown.of_node(id, why)));
-    }
     let activity = reports.and_then(|it| it.activity.ok()).unwrap_or_default();
     let (backups, data_bytes) = (Backups::of(&activity, &findings), data_bytes(&activity));
     let mut of_hashes = Vec::new();
@@ -164,6 +168,28 @@ pub async fn status(
     Ok(code(&rows, verdict))
 }
 
+/// Returns the overview and the endpoint of a node that sees more than the `first` one has, which may be cut off.
+async fn wider_overview<'a>(
+    client: &Client,
+    first: &OverviewResponse,
+    rows: &'a BTreeMap<u64, Row>,
+) -> Option<(&'a str, OverviewResponse)> {
+    if blind_spots(first) == (0, 0) {
+        return None;
+    }
+    let client = client.with_timeout(SECOND_OPINION_WITHIN);
+    let others = rows
+        .iter()
+        .filter(|(id, row)| **id != first.node_id && row.status.is_ok());
+    let asked = others.map(async |(_, row)| {
+        let overview = client.placement_overview_at(&row.endpoint).await.ok()?;
+        Some((row.endpoint.as_str(), overview))
+    });
+    let overviews = join_all(asked).await.into_iter().flatten();
+    let widest = overviews.min_by_key(|(_, it)| blind_spots(it));
+    widest.filter(|(_, it)| blind_spots(it) < blind_spots(first))
+}
+
 fn is_in_tables(finding: &Finding) -> bool {
     use Kind::{
         BackupBehind, BackupUnhealthy, KeyspaceAtRisk, KeyspaceDown, NodeDown, RestoreUnfinished,
@@ -198,23 +224,15 @@ fn code(rows: &BTreeMap<u64, Row>, verdict: Verdict) -> Code {
     }
 }
 
-/// Returns each member that has no row, with the reason.
-fn unreached(
-    nodes: &BTreeMap<u64, Node>,
-    rows: &BTreeMap<u64, Row>,
-) -> impl Iterator<Item = (u64, String)> {
+fn judge_hashes(nodes: &BTreeMap<u64, Node>, rows: &BTreeMap<u64, Row>) -> Vec<Finding> {
     let unreached = nodes.values().filter(|node| !rows.contains_key(&node.id));
-    unreached.map(|node| {
+    let unreached = unreached.map(|node| {
         let why = format!(
             "its client URL {} leads to another node; add its address to --endpoints",
             node.client_url
         );
-        (node.id, why)
-    })
-}
-
-fn judge_hashes(nodes: &BTreeMap<u64, Node>, rows: &BTreeMap<u64, Row>) -> Vec<Finding> {
-    let unreached = unreached(nodes, rows).map(|(id, why)| (id, Err(why)));
+        (node.id, Err(why))
+    });
     let asked = rows.iter().filter_map(|(id, row)| {
         let (_, hash) = row.hash.as_ref()?;
         Some((*id, hash.clone().map_err(|error| error.to_string())))

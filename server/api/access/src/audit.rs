@@ -217,6 +217,12 @@ impl AuditLog {
         self.writer.dropped()
     }
 
+    /// Returns why lines get lost, until the log works again.
+    pub fn fault(&self) -> Option<String> {
+        let why = self.writer.loses_lines_because()?;
+        Some(format!("its audit log loses lines: {why}"))
+    }
+
     /// Blocks until the queued lines are written, for at most one second.
     pub fn flush(&self) {
         self.writer.flush();

@@ -223,6 +223,20 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_reset_gives_a_password_to_a_root_that_had_only_a_certificate() {
+        let mut record = Policy::default().record;
+        let add = Change::AddUser {
+            user: ROOT.into(),
+            password_hash: String::new(),
+        };
+        let password_hash = "new".to_owned();
+        for change in [add, Change::ResetRootPassword { password_hash }] {
+            change.apply(&mut record).unwrap();
+        }
+        assert_eq!(record.users[ROOT].password_hash, "new");
+    }
+
+    #[test]
     fn a_signed_caller_is_believed_only_in_its_cluster() {
         let (policy, other) = (enabled(), enabled());
         let with_token = Identity::User {

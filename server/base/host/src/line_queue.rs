@@ -83,6 +83,12 @@ impl LineQueue {
         self.has_work.notify_one();
     }
 
+    /// Returns why lines were lost, until a notice of that is written. The output then works again.
+    pub fn unreported_loss(&self) -> Option<String> {
+        let state = self.state.lock();
+        (state.lost > state.reported).then(|| state.why.clone())
+    }
+
     /// Returns the number of lines that were lost since the start.
     pub fn lost(&self) -> u64 {
         self.state.lock().lost

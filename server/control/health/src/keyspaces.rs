@@ -1,7 +1,10 @@
 //! The findings about keyspaces: their voters, backups, quotas and budgets.
 
+use std::collections::BTreeSet;
+
 use holdfast_proto::v1::{
-    ActivityResponse, BackupState, Budget, Finding, KeyspaceActivity, PlacedKeyspace,
+    ActivityResponse, BackupState, Budget, Finding, KeyspaceActivity, KeyspaceSettings, Member,
+    MemberRole, OverviewResponse, PlacedKeyspace, PlacedNode, SurvivalGoal,
 };
 
 use crate::{Kind, limits};
@@ -9,7 +12,68 @@ use crate::{Kind, limits};
 /// The beginning of the risk that placement reports when too few voters answer. Older nodes have the same words.
 const NO_QUORUM: &str = "no quorum";
 
-pub(crate) fn judge_placement(keyspace: &PlacedKeyspace) -> Vec<Finding> {
+/// The number of zones with which a keyspace survives the loss of one, unless it has another goal.
+const ZONES_FOR_SURVIVAL: usize = 3;
+
+/// Counts the leaders and the reports that an overview lacks. Of several overviews, the one with the fewest is right,
+/// because a node can miss a leader, but not invent one.
+pub fn blind_spots(overview: &OverviewResponse) -> (usize, usize) {
+    let leaderless = overview.keyspaces.iter().filter(|it| it.leader == 0);
+    let silent = overview.nodes.iter().filter(|it| it.is_report_missing);
+    (leaderless.count(), silent.count())
+}
+
+pub(crate) fn judge_placements(overview: &OverviewResponse) -> Vec<Finding> {
+    let judge = |keyspace: &PlacedKeyspace| {
+        let mut nodes = overview.nodes.iter();
+        let silent = nodes.find(|it| it.is_report_missing && keyspace.voters.contains(&it.id));
+        let observer = overview.node_id;
+        match silent {
+            // The fault may lie in the observer's own links. They are those of the keyspace only if it leads.
+            Some(PlacedNode { id, .. }) if keyspace.leader != observer => {
+                let text = format!(
+                    "node {observer} has no report of voter {id}, which is up; if this lasts, check the network \
+                     between them, and that voter's peer address"
+                );
+                vec![Kind::Unknown.of_keyspace(&keyspace.name, text)]
+            }
+            _ => judge_risks(keyspace),
+        }
+    };
+    overview.keyspaces.iter().flat_map(judge).collect()
+}
+
+/// The default goal of a keyspace follows from the number of zones. So a node's start with a wrong zone can lower it.
+pub(crate) fn judge_zones(activity: &ActivityResponse) -> Vec<Finding> {
+    let members = activity.nodes.iter().filter_map(|it| it.member.as_ref());
+    let members = Vec::from_iter(members.filter(|it| it.role() != MemberRole::Reader));
+    let zones = BTreeSet::from_iter(members.iter().map(|it| &it.zone));
+    let has_moved =
+        |it: &&&Member| !it.emptied_zone.is_empty() && !zones.contains(&it.emptied_zone);
+    let moved = Vec::from_iter(members.iter().filter(has_moved));
+    let has_lowered_goal =
+        (zones.len() + 1..=zones.len() + moved.len()).contains(&ZONES_FOR_SURVIVAL);
+    let Some(member) = moved.first().filter(|_| has_lowered_goal) else {
+        return Vec::new();
+    };
+    let text = format!(
+        "it no longer survives the loss of a zone, since node {} has moved from {} to {}; correct that node's zone, \
+         or accept this with `keyspace alter --survive node`",
+        member.id, member.emptied_zone, member.zone
+    );
+    let has_default_goal = |it: &&KeyspaceActivity| {
+        let goal = it.settings.as_ref().map(KeyspaceSettings::survive);
+        goal.unwrap_or_default() == SurvivalGoal::Unspecified
+            && it.name != "system"
+            && it.kept_until_ms == 0
+    };
+    let keyspaces = activity.keyspaces.iter().filter(has_default_goal);
+    keyspaces
+        .map(|it| Kind::GoalLowered.of_keyspace(&it.name, &text))
+        .collect()
+}
+
+fn judge_risks(keyspace: &PlacedKeyspace) -> Vec<Finding> {
     let name = &keyspace.name;
     let finding = |risk: &String| {
         if risk.starts_with(NO_QUORUM) {

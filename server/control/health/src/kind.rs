@@ -37,10 +37,14 @@ kinds! {
     ReplicaDiffers: Critical, "corrupt";
     /// A keyspace refuses writes, has a stopped replica, or does not survive what it should.
     KeyspaceAtRisk: Warning, "at risk";
+    /// A node has changed its zone, and too few zones are left to survive the loss of one.
+    GoalLowered: Warning, "goal lowered";
     /// A node does not answer its peers.
     NodeDown: Warning, "down";
     /// A node does not hear a peer that others hear. One more failure can then cost a quorum.
     LinkDown: Warning, "link down";
+    /// A link loses many packets, or has a long queue. Requests become slow once a quorum needs it.
+    LinkSlow: Warning, "link slow";
     /// A node has a fault that costs data or service, now or at its next start.
     NodeFaulty: Warning, "faulty";
     /// Nodes differ in a setting that decides whether a request succeeds.

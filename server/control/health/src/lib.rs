@@ -3,13 +3,15 @@
 //! ```text
 //!   placement overview ─┐                       ┌─▶ status --check, canary, drills
 //!   each node's report ─┼─▶ judge ─▶ findings ──┼─▶ console
-//!   error budgets ──────┘                       └─▶ probes, from the node's own report
+//!   error budgets ──────┤                       │
+//!   the caller's calls ─┘                       └─▶ probes, from the node's own report
 //! ```
 //!
 //! - A fact that could not be learned is a finding too. So a healthy verdict has looked at everything.
 //! - Each alert about the cluster in `deploy/monitoring/rules.yml` has the name of a [`Kind`], and each critical kind has
 //!   an alert.
 
+mod calls;
 mod keyspaces;
 mod kind;
 pub mod limits;
@@ -22,6 +24,8 @@ use holdfast_proto::v1::{ActivityResponse, Budget, Finding, OverviewResponse, Se
 
 use self::links::DeadLinks;
 pub use self::{
+    calls::Call,
+    keyspaces::blind_spots,
     kind::Kind,
     nodes::{judge_condition, judge_hashes},
 };
@@ -35,8 +39,8 @@ pub struct Facts<'a> {
     pub activity: Result<&'a ActivityResponse, &'a str>,
     /// Empty if they are not known. They only cause notices.
     pub budgets: &'a [Budget],
-    /// The nodes that have told the caller itself that they have a leader. Empty if it has not asked them.
-    pub led_nodes: &'a [u64],
+    /// What the caller has found at each member's client port. Empty if it has not called them.
+    pub calls: &'a [Call],
 }
 
 /// Returns all findings, the most severe first.
@@ -53,13 +57,9 @@ pub fn judge(facts: Facts<'_>) -> Vec<Finding> {
                            ask one that does";
                 findings.push(Kind::Unknown.because(why));
             } else {
-                findings.extend(
-                    overview
-                        .keyspaces
-                        .iter()
-                        .flat_map(keyspaces::judge_placement),
-                );
+                findings.extend(keyspaces::judge_placements(overview));
             }
+            findings.extend(calls::judge(facts.calls, overview));
         }
         Err(why) => findings.push(Kind::Unknown.because(format!("leaders and voters: {why}"))),
     }
@@ -68,6 +68,8 @@ pub fn judge(facts: Facts<'_>) -> Vec<Finding> {
             findings.extend(nodes::judge_reports(activity, facts.overview.ok(), &links));
             findings.extend(activity.keyspaces.iter().flat_map(keyspaces::judge_state));
             findings.extend(keyspaces::judge_restores(activity));
+            findings.extend(keyspaces::judge_zones(activity));
+            findings.extend(links::judge_delays(activity));
         }
         Err(why) => {
             findings.push(Kind::Unknown.because(format!("backups, alarms and certificates: {why}")))

@@ -1,4 +1,4 @@
-//! Finds the links that are down between nodes that are up.
+//! Finds the links that are down or slow between nodes that are up.
 //!
 //! Leaders move around such a link, so nothing else shows it. And a node at one of its ends takes the other end for
 //! dead, so its overview must not send an operator to a recovery.
@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_proto::v1::{ActivityResponse, Finding, NodeHealth, OverviewResponse};
 
-use crate::{Facts, Kind, limits};
+use crate::{Call, Facts, Kind, limits};
 
 /// The links that are down.
 pub(crate) struct DeadLinks {
@@ -19,7 +19,7 @@ pub(crate) struct DeadLinks {
 
 impl DeadLinks {
     pub(crate) fn of(facts: Facts<'_>) -> Self {
-        let beyond = |overview| beyond_overview(overview, facts.led_nodes);
+        let beyond = |overview| beyond_overview(overview, facts.calls);
         Self {
             reported: facts.activity.map(reported).unwrap_or_default(),
             beyond_overview: facts.overview.map(beyond).unwrap_or_default(),
@@ -72,13 +72,38 @@ fn reported(activity: &ActivityResponse) -> BTreeSet<(u64, u64)> {
     links
 }
 
-fn beyond_overview(overview: &OverviewResponse, led_nodes: &[u64]) -> Vec<u64> {
+fn beyond_overview(overview: &OverviewResponse, calls: &[Call]) -> Vec<u64> {
     let lacks_leader = overview.keyspaces.iter().any(|it| it.leader == 0);
     let down = overview
         .nodes
         .iter()
         .filter(|it| lacks_leader && it.health() == NodeHealth::Down);
     down.map(|it| it.id)
-        .filter(|id| led_nodes.contains(id))
+        .filter(|id| calls.iter().any(|it| it.node == *id && it.is_led))
         .collect()
+}
+
+/// TCP turns a lost packet into a delay. So a link that loses many looks like one with a long queue.
+pub(crate) fn judge_delays(activity: &ActivityResponse) -> Vec<Finding> {
+    let reports = activity.nodes.iter();
+    let conditions = BTreeMap::from_iter(
+        reports.filter_map(|it| Some((it.member.as_ref()?.id, it.condition.as_ref()?))),
+    );
+    let mut worst_ms = BTreeMap::new();
+    for (id, condition) in &conditions {
+        for (peer, ms) in &condition.link_delays_ms {
+            let is_heard = !condition.unheard_peers_ms.contains_key(peer);
+            if *ms > limits::LINK_DELAY_MS_MAX && is_heard {
+                let worst = worst_ms.entry((id.min(peer), id.max(peer))).or_insert(ms);
+                *worst = ms.max(worst);
+            }
+        }
+    }
+    let finding = |((one, other), ms)| {
+        Kind::LinkSlow.because(format!(
+            "the link between nodes {one} and {other} loses packets or is overloaded: a round trip takes {ms} ms \
+             longer than it should"
+        ))
+    };
+    worst_ms.into_iter().map(finding).collect()
 }

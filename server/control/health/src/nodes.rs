@@ -84,7 +84,10 @@ pub fn judge_condition(id: u64, condition: &NodeCondition) -> Vec<Finding> {
     );
     for alarm in &condition.alarms {
         let finding = if alarm.is_corrupt {
-            Kind::ReplicaDiffers.of_keyspace(&alarm.keyspace, "the alarm CORRUPT is raised")
+            Kind::ReplicaDiffers.of_keyspace(
+                &alarm.keyspace,
+                "the alarm CORRUPT is raised; if it was raised by hand, `alarm disarm` clears it",
+            )
         } else {
             Kind::KeyspaceAtRisk.of_keyspace(&alarm.keyspace, "the alarm NOSPACE is raised")
         };

@@ -1,6 +1,7 @@
 use holdfast_proto::v1::{
     BackupState, KeyspaceActivity, KeyspaceAlarm, KeyspaceSettings, KeyspaceState, Member,
-    NodeActivity, NodeCondition, NodeHealth, PlacedKeyspace, PlacedNode, UnfinishedRestore,
+    NodeActivity, NodeCondition, NodeHealth, PlacedKeyspace, PlacedNode, SurvivalGoal,
+    UnfinishedRestore,
 };
 
 use super::{Kind::*, *};
@@ -10,7 +11,7 @@ struct Cluster {
     overview: OverviewResponse,
     activity: ActivityResponse,
     budget: Budget,
-    led_nodes: Vec<u64>,
+    calls: Vec<Call>,
 }
 
 impl Cluster {
@@ -35,6 +36,12 @@ impl Cluster {
             }),
             ..Default::default()
         };
+        let call = |node| Call {
+            node,
+            url: format!("http://node-{node}"),
+            has_answered: true,
+            ..Default::default()
+        };
         let keyspace = KeyspaceActivity {
             name: "orders".into(),
             settings: Some(KeyspaceSettings {
@@ -52,6 +59,7 @@ impl Cluster {
                 nodes: [(1, "a"), (2, "a"), (3, "b")].map(placed).into(),
                 keyspaces: vec![PlacedKeyspace {
                     leader: 1,
+                    voters: vec![1, 2, 3],
                     ..Default::default()
                 }],
                 ..Default::default()
@@ -62,7 +70,7 @@ impl Cluster {
                 restores: Vec::new(),
             },
             budget: Budget::default(),
-            led_nodes: Vec::new(),
+            calls: [1, 2, 3].map(call).into(),
         }
     }
 
@@ -90,12 +98,36 @@ impl Cluster {
         self
     }
 
+    /// Lets `observer` miss the report of node 3, and take the keyspace for stopped.
+    fn miss_report(&mut self, observer: u64) {
+        (
+            self.overview.node_id,
+            self.overview.nodes[2].is_report_missing,
+        ) = (observer, true);
+        self.overview.keyspaces[0].risks.push("no quorum".into());
+    }
+
+    fn break_url(&mut self, at: usize) -> &mut Call {
+        self.calls[at].url_fault = Some("refused".into());
+        &mut self.calls[at]
+    }
+
+    /// Gives the members these zones. The last member has left zone c empty.
+    fn move_out_of_c(&mut self, zones: [&str; 3]) -> &mut Self {
+        for (node, zone) in self.activity.nodes.iter_mut().zip(zones) {
+            let member = node.member.as_mut().unwrap();
+            member.zone = zone.into();
+            member.emptied_zone = if member.id == 3 { "c" } else { "" }.into();
+        }
+        self
+    }
+
     fn facts(&self) -> Facts<'_> {
         Facts {
             overview: Ok(&self.overview),
             activity: Ok(&self.activity),
             budgets: std::slice::from_ref(&self.budget),
-            led_nodes: &self.led_nodes,
+            calls: &self.calls,
         }
     }
 }
@@ -124,11 +156,29 @@ fn each_fact_causes_exactly_its_findings() {
         }, &[LinkDown, Unknown]),
         (|it| {
             it.overview.keyspaces[0].risks.push("no quorum: 1 of 3".into());
-            (it.overview.keyspaces[0].leader, it.led_nodes) = (0, vec![2, 3]);
+            (it.overview.keyspaces[0].leader, it.calls[1].is_led, it.calls[2].is_led) = (0, true, true);
             (1..3).for_each(|at| it.kill(at));
         }, &[LinkDown, LinkDown, Unknown]),
         (|it| _ = it.condition().shared_settings.insert("auth.token".into(), "jwt".into()), &[SettingsDiffer]),
         (|it| it.unhear(0, 2, 9000).unhear(2, 2, 500).kill(1), &[NodeDown]),
+        (|it| _ = it.condition().link_delays_ms.insert(2, 400), &[LinkSlow]),
+        (|it| _ = it.condition().link_delays_ms.insert(2, 40), &[]),
+        (|it| _ = it.unhear(0, 2, 500).condition().link_delays_ms.insert(2, 400), &[]),
+        (|it| it.miss_report(2), &[Unknown]),
+        (|it| it.miss_report(1), &[KeyspaceDown]),
+        (|it| _ = it.break_url(0), &[NodeFaulty]),
+        (|it| it.break_url(0).has_answered = false, &[Unknown]),
+        (|it| (0..3).for_each(|at| _ = it.break_url(at)), &[]),
+        (|it| (1..3).for_each(|at| it.break_url(at).url = "http://node-1".into()), &[]),
+        (|it| (it.break_url(0).has_answered, _) = (false, it.kill(0)), &[NodeDown]),
+        (|it| (it.calls[0].stays_out_because, _) = ("x".into(), it.kill(0)), &[NodeStaysOut, NodeDown]),
+        (|it| _ = it.move_out_of_c(["a", "b", "a"]), &[GoalLowered]),
+        (|it| _ = it.move_out_of_c(["a", "a", "a"]), &[]),
+        (|it| _ = it.move_out_of_c(["a", "c", "a"]), &[]),
+        (|it| {
+            let settings = it.move_out_of_c(["a", "b", "a"]).activity.keyspaces[0].settings.as_mut();
+            settings.unwrap().set_survive(SurvivalGoal::Node);
+        }, &[]),
         (|it| it.activity.nodes[1].has_answered = false, &[Unknown]),
         (|it| it.overview.keyspaces[0].risks.push("sick voters: 2".into()), &[KeyspaceAtRisk]),
         (|it| it.overview.keyspaces[0].risks.push("no quorum: 1 of 3".into()), &[KeyspaceDown]),

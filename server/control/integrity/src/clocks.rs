@@ -1,7 +1,7 @@
 //! Compares the wall clock of this node with those of its peers, and warns if it is far off.
 //!
-//! Elections, leases and reads do not use the wall clock, so the node keeps running. Only the timestamps in logs and
-//! events are wrong.
+//! Elections, leases and reads do not use the wall clock, so the node keeps running. But the times in logs and
+//! backups are wrong, and a restore to a time relies on them.
 
 use std::{
     collections::BTreeMap,
@@ -37,6 +37,17 @@ fn is_far_off(offsets: &BTreeMap<NodeId, f64>) -> bool {
 }
 
 impl Integrity {
+    /// Returns what an operator must know if the clock of this node is far off.
+    pub fn clock_fault(&self) -> Option<String> {
+        let offsets = self.clock_offsets.lock();
+        let seconds = offsets.values().map(|it| it.abs()).fold(0.0, f64::max);
+        is_far_off(&offsets).then(|| {
+            format!(
+                "its clock is {seconds:.0} s off, so a restore to a time can pick a wrong revision; set the clock"
+            )
+        })
+    }
+
     /// Measures the clock offsets of `nodes`. Skips the peers that do not answer.
     pub(crate) async fn compare_clocks(&self, peers: &dyn IntegrityPeers, nodes: &[NodeId]) {
         let asked = nodes.iter().map(|node| async move {

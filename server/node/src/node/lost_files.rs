@@ -1,4 +1,4 @@
-//! Stops the node when its files are deleted or replaced while it runs.
+//! Stops the node when its files are deleted or replaced while it runs, and repairs a damaged identity.
 //!
 //! Writes to a deleted file still succeed. Without this check the node would keep acknowledging writes that are lost at
 //! a restart. The check has its own thread, because a file system may block it.
@@ -22,6 +22,11 @@ pub(super) fn watch(inner: &Arc<Inner>) -> io::Result<()> {
                     path.display()
                 );
                 return inner.end(Cause::Other, why);
+            }
+            match inner.context.data.repair_identity() {
+                Ok(false) => {}
+                Ok(true) => tracing::warn!("identity.json was damaged, and is written again"),
+                Err(error) => return inner.end(error.cause(), error.to_string()),
             }
             drop(inner);
             thread::sleep(limits::FILES_CHECKED_EVERY);

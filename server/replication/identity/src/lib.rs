@@ -207,6 +207,20 @@ impl DataDir {
         lock.or_else(|| needed.into_iter().find(is_missing))
     }
 
+    /// Writes `identity.json` again if it is damaged, because the node could not start with it. Returns whether it was.
+    /// Blocks on I/O.
+    pub fn repair_identity(&self) -> Result<bool, IdentityError> {
+        let _changing = self.changing.lock();
+        let stored = read_json::<Identity>(&self.path.join(IDENTITY), u32::MAX);
+        let identity = self.identity();
+        let can_repair =
+            matches!(stored, Err(IdentityError::Damaged { .. })) && !identity.sets_aside;
+        if can_repair {
+            self.set_identity(identity)?;
+        }
+        Ok(can_repair)
+    }
+
     /// Returns a copy of the node's identity, without reading the disk.
     pub fn identity(&self) -> Identity {
         self.identity.lock().clone()

@@ -30,6 +30,19 @@ fn an_identity_is_kept_and_another_node_is_refused() {
 }
 
 #[test]
+fn a_running_node_repairs_its_damaged_identity() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = open(dir.path(), "c", 1).unwrap();
+    data.set_took_part().unwrap();
+    assert!(!data.repair_identity().unwrap());
+    std::fs::write(dir.path().join(IDENTITY), "{").unwrap();
+    assert!(data.repair_identity().unwrap());
+    let identity = data.identity();
+    drop(data);
+    assert_eq!(open(dir.path(), "c", 1).unwrap().identity(), identity);
+}
+
+#[test]
 fn a_node_that_has_not_participated_adopts_the_configured_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let first = open(dir.path(), "c", 1).unwrap().identity();

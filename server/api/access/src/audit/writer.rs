@@ -56,6 +56,10 @@ impl Writer {
         self.0.lost()
     }
 
+    pub(super) fn loses_lines_because(&self) -> Option<String> {
+        self.0.unreported_loss()
+    }
+
     pub(super) fn flush(&self) {
         self.0.flush(FLUSH_WAIT_MAX);
     }

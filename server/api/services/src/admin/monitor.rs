@@ -109,7 +109,7 @@ impl monitor_server::Monitor for MonitorService {
             overview: overview.as_ref().map_err(String::as_str),
             activity: Ok(&self.0.monitor.cluster_activity(nodes)),
             budgets: &budgets.unwrap_or_default().budgets,
-            led_nodes: &[],
+            calls: &[],
         });
         Ok(Response::new(v1::FindingsResponse { findings }))
     }

@@ -80,9 +80,11 @@ fn lines_lost_to_a_full_disk_are_reported_at_the_gap() {
         write(&queue, &mut disk);
     }
     assert_eq!(disk.text(), "one\ntw");
+    assert!(queue.unreported_loss().unwrap().starts_with("No space"));
     disk.capacity = 1000;
     queue.push(b"five\n");
     write(&queue, &mut disk);
+    assert_eq!(queue.unreported_loss(), None);
     assert_eq!(
         disk.text(),
         "one\ntw\nlost 7: No space left on device (os error 28)\nfive\n"

@@ -83,6 +83,8 @@ struct ClusterState {
     /// Sorted by name.
     keyspaces: Vec<Keyspace>,
     observed: Observed,
+    /// The nodes whose reports have arrived in time.
+    reporting: BTreeSet<NodeId>,
 }
 
 impl ClusterState {
@@ -152,10 +154,9 @@ impl Reports {
         keyspaces.push(self.registry.system_keyspace());
         keyspaces.sort_by(|one, other| one.name.cmp(&other.name));
         let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
-        let mut observed = self
-            .observer
-            .observe(&wanted, self.here.keyspaces(), &*self.peers)
-            .await;
+        let asked = self.observer.ask_all(self.here.keyspaces(), &*self.peers);
+        let reports = asked.await;
+        let mut observed = self.observer.combine(&wanted, &reports);
         for keyspace in &keyspaces {
             let seen = observed.keyspaces.get_mut(&keyspace.group_id);
             if let Some(seen) = seen {
@@ -165,6 +166,7 @@ impl Reports {
         Ok(ClusterState {
             keyspaces,
             observed,
+            reporting: reports.into_keys().collect(),
         })
     }
 
@@ -180,7 +182,7 @@ impl Reports {
             node_id: self.node,
             decided_by: self.decided_by().unwrap_or(0),
             keyspaces: keyspaces.collect(),
-            nodes: nodes(&state.observed),
+            nodes: nodes(&state),
             distances: distances(&state.observed.cluster),
         })
     }
@@ -344,7 +346,8 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
     }
 }
 
-fn nodes(observed: &Observed) -> Vec<PlacedNode> {
+fn nodes(state: &ClusterState) -> Vec<PlacedNode> {
+    let observed = &state.observed;
     let cluster = &observed.cluster;
     let keyspaces = observed.keyspaces.values();
     let unreplicated: BTreeSet<NodeId> = keyspaces.flat_map(Observation::unreplicated).collect();
@@ -360,6 +363,7 @@ fn nodes(observed: &Observed) -> Vec<PlacedNode> {
             zone: node.zone.clone(),
             health: health.into(),
             down_ms: micros(down) / 1_000,
+            is_report_missing: health != NodeHealth::Down && !state.reporting.contains(id),
             role: match (cluster.arbiters.contains(id), cluster.readers.contains(id)) {
                 (true, _) => v1::MemberRole::Arbiter,
                 (_, true) => v1::MemberRole::Reader,

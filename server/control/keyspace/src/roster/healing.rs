@@ -20,6 +20,12 @@ pub fn relocate(
     let mut next = roster.clone();
     let member = member_mut(&mut next, id)?;
     change(member);
+    if let Some(before) = roster.member(id).filter(|it| it.zone != member.zone) {
+        let has_other = |zone: &str| staying(roster).any(|it| it.id != id && it.zone == zone);
+        let has_fewer_zones = has_other(&member.zone) && !has_other(&before.zone);
+        let emptied = has_fewer_zones.then(|| before.zone.clone());
+        member.emptied_zone = emptied.unwrap_or_default();
+    }
     let (mut moved, mut taken) = (BTreeSet::from([id]), member.peer_url.clone());
     loop {
         let holder = staying(&next).find(|it| !moved.contains(&it.id) && it.is_at(&taken));
@@ -114,6 +120,19 @@ mod tests {
         let own = moves.carry_over(&own, &newer);
         let urls = own.members.iter().map(|member| member.peer_url.clone());
         assert!(urls.eq([7, 9, 3].map(url)));
+    }
+
+    #[test]
+    fn a_member_remembers_the_zone_that_the_cluster_has_lost_with_its_move() {
+        let mut roster = roster();
+        let mut emptied_by = |id, zone: &str| {
+            relocate(&mut roster, id, |it| it.zone = zone.into(), &[].into()).unwrap();
+            roster.member(id).unwrap().emptied_zone.clone()
+        };
+        assert_eq!([emptied_by(1, "a"), emptied_by(2, "b")], ["", ""]);
+        assert_eq!(emptied_by(3, "c"), "");
+        assert_eq!([emptied_by(3, "a"), emptied_by(3, "a")], ["c", "c"]);
+        assert_eq!(emptied_by(3, "d"), "");
     }
 
     fn ports_after(own_port: u64, stated: &[(NodeId, u64)]) -> Result<Vec<String>, RuleError> {

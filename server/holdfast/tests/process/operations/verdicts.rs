@@ -7,7 +7,7 @@ use holdfast_testing::wait::holds_in;
 
 use super::dev::{command, output};
 use crate::{
-    harness::{Cluster, PATIENCE, Workdir, run, until},
+    harness::{Cluster, PATIENCE, Workdir, free_ports, run, until},
     http::client::Http,
 };
 
@@ -58,6 +58,28 @@ fn the_check_and_the_probe_follow_the_alarm_corrupt() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_start_with_a_wrong_zone_or_client_url_fails_the_check() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let nowhere = format!("http://127.0.0.1:{}", free_ports(rng, 1)[0]);
+            let (url, right) = (cluster.node(3).client_url(), "zone-c");
+            for (zone, url, code, wanted) in [
+                ("zone-a", &url, 6, "node 3 has moved from zone-c to zone-a"),
+                (right, &nowhere, 1, "it is up, but its client URL"),
+                (right, &url, 0, right),
+            ] {
+                cluster.node_mut(3).term().await;
+                cluster.node_mut(3).configure(|it| {
+                    (it.node.zone, it.node.advertise_client_url) = (zone.into(), url.clone());
+                });
+                cluster.node_mut(3).start();
+                until_says(&cluster, "status --check", code, wanted).await;
+            }
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -100,7 +100,7 @@ impl<'a> Listed<'a> {
             "active" | "spare" => return None,
             "unstarted" => "was added but has not started".to_owned(),
             "learner" => "is a learner until `holdfastctl member promote`".to_owned(),
-            "drained" => "is drained".to_owned(),
+            "drained" => "is drained, until `holdfastctl node drain --cancel`".to_owned(),
             "replaced" => format!("is being replaced by its new id; replicas left: {left}"),
             state => format!("is {state}; replicas left: {left}"),
         };

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::SystemTime};
 
+use holdfast_access::audit::AuditLog;
 use holdfast_config::{Config, TokenKind};
 use holdfast_detector::State;
 use holdfast_proto::{
@@ -22,7 +23,11 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
     let ends = context.tls.expiries().into_iter();
     let mut unheard = context.reporter.report();
     unheard.retain(|it| matches!(it.state, State::Suspected(_)));
+    let delays = context.reporter.round_trips().into_iter();
     let mut condition = NodeCondition {
+        link_delays_ms: delays
+            .map(|(node, it)| (node, it.mean.saturating_sub(it.floor).as_millis() as u64))
+            .collect(),
         unheard_peers_ms: unheard
             .iter()
             .map(|it| (it.node, it.since.unwrap_or_default().as_millis() as u64))
@@ -109,7 +114,7 @@ fn alarms_of(context: &ServiceContext, keyspace: &str) -> Vec<KeyspaceAlarm> {
     found
 }
 
-/// Returns those of the node's warnings that cost data or service, now or at its next start.
+/// Returns what is wrong with this node, if it costs data or service, now or at its next start.
 fn faults(context: &ServiceContext) -> Vec<String> {
     let mut faults = context.tls.file_problems();
     faults.extend(
@@ -121,5 +126,7 @@ fn faults(context: &ServiceContext) -> Vec<String> {
     );
     faults.extend(context.standing.read(Standing::warnings));
     faults.extend(context.keyspaces.held_because());
+    faults.extend(context.integrity.clock_fault());
+    faults.extend(context.access.audit.as_deref().and_then(AuditLog::fault));
     faults
 }

@@ -40,6 +40,7 @@ fn state_of(cluster: Cluster, keyspaces: Vec<Keyspace>) -> ClusterState {
         (keyspace.group_id, seen)
     });
     ClusterState {
+        reporting: cluster.nodes.keys().copied().collect(),
         observed: Observed {
             keyspaces: seen.collect(),
             cluster,
