@@ -1,5 +1,5 @@
-// Command kubernetes runs the storage tests of Kubernetes' API server on etcd and on Holdfast, directly and through
-// Holdfast's proxy. It fails if a test passes on etcd and not on Holdfast. Run it in the directory of its module.
+// Command kubernetes runs the storage tests of Kubernetes' API server on etcd, on Holdfast, and on Holdfast behind
+// its proxy. It fails if a test passes on etcd and not on Holdfast. Run it in the directory of its module.
 package main
 
 import (
@@ -37,15 +37,12 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
+	// The proxy serves only Holdfast, so etcd without it is the measure for both ways.
+	theirs := mustRun(*etcd, "", *only, filepath.Join(*out, "etcd"))
 	hasPassed := true
 	for _, proxy := range []string{"", *holdfast} {
 		way := map[bool]string{true: "direct", false: "proxy"}[proxy == ""]
-		theirs, etcdErr := runTests(*etcd, proxy, *only, filepath.Join(*out, "etcd-"+way))
-		ours, ourErr := runTests(*holdfast+"\netcd", proxy, *only, filepath.Join(*out, "holdfast-"+way))
-		if err := errors.Join(etcdErr, ourErr); err != nil {
-			fmt.Fprintln(os.Stderr, "kubernetes:", err)
-			os.Exit(2)
-		}
+		ours := mustRun(*holdfast+"\netcd", proxy, *only, filepath.Join(*out, "holdfast-"+way))
 		for _, name := range lost(theirs, ours) {
 			fmt.Printf("%s: only etcd passes %s\n", way, name)
 			hasPassed = false
@@ -59,6 +56,15 @@ func main() {
 // lost returns the tests that pass in `theirs`, and fail or do not run in `ours`.
 func lost(theirs, ours Results) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(theirs)), func(name string) bool { return !theirs[name] || ours[name] })
+}
+
+func mustRun(server, proxy, only, dir string) Results {
+	results, err := runTests(server, proxy, only, dir)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "kubernetes:", err)
+		os.Exit(2)
+	}
+	return results
 }
 
 func runTests(server, proxy, only, dir string) (Results, error) {

@@ -96,6 +96,10 @@ pub(super) async fn ask_to_remove(
     force: bool,
 ) -> Result<(), Status> {
     let observer = active.observer();
+    if observer.known_ids(node).is_empty() {
+        // The observer learns the ids from the lists that it reads.
+        observer.roster(through).await;
+    }
     let id = observer.known_ids(node).pop();
     let (Some(id), Some(mut client)) = (id, observer.membership(through, OPERATOR_WAITS)) else {
         return Err(Status::unknown(format!("node {node} has no known id")));

@@ -67,6 +67,7 @@ pub type Extensions = BTreeMap<String, u64>;
 pub struct Tokens {
     /// The operator's JWT keys. `None` for simple tokens.
     keys: Option<Keys>,
+    key_mark: Option<(&'static str, String)>,
     life_seconds: u64,
     verified: Cache<Vec<u8>, Arc<Verified>>,
     /// The extensions from before this start of the node.
@@ -82,15 +83,41 @@ fn seconds(time: SystemTime) -> u64 {
     since_1970.unwrap_or_default().as_secs()
 }
 
+/// The mark is too short to help anyone guess a secret.
+fn key_mark(options: &JwtOptions) -> Option<(&'static str, String)> {
+    let (name, file) = match &options.public_key {
+        Some(file) => ("the checksum of the pub-key in auth.token", file),
+        None => (
+            "the checksum of the priv-key in auth.token",
+            options.private_key.as_ref()?,
+        ),
+    };
+    let mut key = std::fs::read(file).ok()?;
+    // Line ends do not change a key in PEM, but they do change a secret.
+    key.retain(|byte| byte.is_ascii_graphic() || options.sign_method.starts_with("HS"));
+    let hash = digest(&SHA256, &key);
+    Some((
+        name,
+        format!("{:02x}{:02x}", hash.as_ref()[0], hash.as_ref()[1]),
+    ))
+}
+
 impl Tokens {
+    /// Returns a name and a value by which nodes can compare their JWT keys.
+    pub fn key_mark(&self) -> Option<(&'static str, String)> {
+        self.key_mark.clone()
+    }
+
     /// Reads and checks the keys that a resolved configuration names.
     pub fn load(config: &AuthConfig) -> Result<Self, KeyError> {
-        let (keys, life_seconds) = match config.token_kind() {
-            Ok(TokenKind::Jwt(options)) => (Some(Keys::load(&options)?), options.ttl.as_secs()),
-            _ => (None, config.token_ttl_seconds),
+        let jwt = match config.token_kind() {
+            Ok(TokenKind::Jwt(options)) => Some(options),
+            _ => None,
         };
+        let life_seconds = (jwt.as_ref()).map_or(config.token_ttl_seconds, |it| it.ttl.as_secs());
         Ok(Self {
-            keys,
+            keys: jwt.as_ref().map(Keys::load).transpose()?,
+            key_mark: jwt.as_ref().and_then(key_mark),
             life_seconds,
             verified: Cache::new(limits::TOKENS_REMEMBERED_MAX),
             earlier: Extensions::new(),
@@ -371,6 +398,21 @@ mod tests {
             "jwt,sign-method=ES384,priv-key={dir}/p256-sec1.key"
         ));
         assert!(other_curve.is_err());
+    }
+
+    #[test]
+    fn other_secrets_have_other_marks() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let config = AuthConfig {
+            token: format!("jwt,sign-method=HS256,priv-key={}", file.path().display()),
+            ..AuthConfig::default()
+        };
+        let mark = |secret| {
+            std::fs::write(&file, secret).unwrap();
+            Tokens::load(&config).unwrap().key_mark().unwrap()
+        };
+        assert_eq!(mark("one"), mark("one"));
+        assert_ne!(mark("one"), mark("one\n"));
     }
 
     #[test]

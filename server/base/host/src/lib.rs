@@ -18,6 +18,7 @@ pub mod scheduler;
 mod stall_monitor;
 pub mod task;
 pub mod ticks;
+pub mod write_probe;
 
 pub use self::{
     cause::Cause,

@@ -46,3 +46,6 @@ pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
 /// Bytes of log lines that share one write. A pipe does not mix such a write with those of other processes. At the
 /// bound: a new write starts.
 pub const LINE_BATCH_BYTES_MAX: usize = libc::PIPE_BUF;
+
+/// A probe that takes longer shows a disk that hangs. It needs no sync, so a slow disk passes.
+pub const WRITE_PROBE_TIME_MAX: Duration = Duration::from_secs(5);

@@ -38,6 +38,7 @@ mod rules;
 mod sections;
 mod setting;
 pub mod settings;
+mod shared;
 mod tls;
 mod warnings;
 

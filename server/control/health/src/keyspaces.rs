@@ -7,7 +7,7 @@ use holdfast_proto::v1::{
     MemberRole, OverviewResponse, PlacedKeyspace, PlacedNode, SurvivalGoal,
 };
 
-use crate::{Kind, limits};
+use crate::{Kind, limits, nodes::is_down};
 
 /// The beginning of the risk that placement reports when too few voters answer. Older nodes have the same words.
 const NO_QUORUM: &str = "no quorum";
@@ -16,10 +16,10 @@ const NO_QUORUM: &str = "no quorum";
 const ZONES_FOR_SURVIVAL: usize = 3;
 
 /// Counts the leaders and the reports that an overview lacks. Of several overviews, the one with the fewest is right,
-/// because a node can miss a leader, but not invent one.
+/// because a node can miss a leader or a peer, but not invent one.
 pub fn blind_spots(overview: &OverviewResponse) -> (usize, usize) {
     let leaderless = overview.keyspaces.iter().filter(|it| it.leader == 0);
-    let silent = overview.nodes.iter().filter(|it| it.is_report_missing);
+    let silent = (overview.nodes.iter()).filter(|it| it.is_report_missing || is_down(it));
     (leaderless.count(), silent.count())
 }
 

@@ -10,6 +10,5 @@ pub const QUOTA_SHARE_MAX: f64 = 0.8;
 pub const BURN_RATE_MAX: f64 = 14.4;
 /// A link that is down for longer is a finding. After a restart, the peers connect at slightly different times.
 pub const LINK_DOWN_MS_MAX: u64 = 3000;
-/// A link is a finding if its mean round trip exceeds its shortest by more. TCP sends a lost packet again after about
-/// 200 ms, so a single loss stays far below this.
-pub const LINK_DELAY_MS_MAX: u64 = 150;
+/// A link is a finding if it had a late round trip in more of the last 10 seconds. One outage stays below this.
+pub const LATE_SECONDS_MAX: u32 = 3;

@@ -89,21 +89,16 @@ pub(crate) fn judge_delays(activity: &ActivityResponse) -> Vec<Finding> {
     let conditions = BTreeMap::from_iter(
         reports.filter_map(|it| Some((it.member.as_ref()?.id, it.condition.as_ref()?))),
     );
-    let mut worst_ms = BTreeMap::new();
+    let mut slow = BTreeSet::new();
     for (id, condition) in &conditions {
-        for (peer, ms) in &condition.link_delays_ms {
-            let is_heard = !condition.unheard_peers_ms.contains_key(peer);
-            if *ms > limits::LINK_DELAY_MS_MAX && is_heard {
-                let worst = worst_ms.entry((id.min(peer), id.max(peer))).or_insert(ms);
-                *worst = ms.max(worst);
-            }
-        }
+        let late = condition.late_seconds.iter();
+        let late = late.filter(|(_, seconds)| **seconds > limits::LATE_SECONDS_MAX);
+        slow.extend(late.map(|(peer, _)| (id.min(peer), id.max(peer))));
     }
-    let finding = |((one, other), ms)| {
+    let finding = |(one, other)| {
         Kind::LinkSlow.because(format!(
-            "the link between nodes {one} and {other} loses packets or is overloaded: a round trip takes {ms} ms \
-             longer than it should"
+            "the link between nodes {one} and {other} loses packets or is overloaded"
         ))
     };
-    worst_ms.into_iter().map(finding).collect()
+    slow.into_iter().map(finding).collect()
 }

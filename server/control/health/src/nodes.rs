@@ -29,7 +29,18 @@ pub(crate) fn judge_liveness(overview: &OverviewResponse, links: &DeadLinks) -> 
     let nodes = down
         .iter()
         .map(|it| Kind::NodeDown.of_node(it.id, "it does not answer its peers"));
-    zones.chain(nodes).collect()
+    // The risks of its keyspaces name a sick voter.
+    let votes = |id| overview.keyspaces.iter().any(|it| it.voters.contains(&id));
+    let sick = up
+        .iter()
+        .filter(|it| it.health() == NodeHealth::Sick && !votes(it.id));
+    let sick = sick.map(|it| {
+        Kind::NodeFaulty.of_node(
+            it.id,
+            "it is stalled, or gets no entries; check its disk and its peer address",
+        )
+    });
+    zones.chain(nodes).chain(sick).collect()
 }
 
 pub(crate) fn judge_reports(

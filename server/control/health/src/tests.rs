@@ -161,9 +161,12 @@ fn each_fact_causes_exactly_its_findings() {
         }, &[LinkDown, LinkDown, Unknown]),
         (|it| _ = it.condition().shared_settings.insert("auth.token".into(), "jwt".into()), &[SettingsDiffer]),
         (|it| it.unhear(0, 2, 9000).unhear(2, 2, 500).kill(1), &[NodeDown]),
-        (|it| _ = it.condition().link_delays_ms.insert(2, 400), &[LinkSlow]),
-        (|it| _ = it.condition().link_delays_ms.insert(2, 40), &[]),
-        (|it| _ = it.unhear(0, 2, 500).condition().link_delays_ms.insert(2, 400), &[]),
+        (|it| _ = it.condition().late_seconds.insert(2, 8), &[LinkSlow]),
+        (|it| _ = it.condition().late_seconds.insert(2, 2), &[]),
+        (|it| {
+            it.overview.keyspaces[0].voters.pop();
+            it.overview.nodes[2].set_health(NodeHealth::Sick);
+        }, &[NodeFaulty]),
         (|it| it.miss_report(2), &[Unknown]),
         (|it| it.miss_report(1), &[KeyspaceDown]),
         (|it| _ = it.break_url(0), &[NodeFaulty]),

@@ -52,7 +52,7 @@ pub(crate) fn risks_of(
     for (one, other) in &index.cluster.blocked_links {
         if is_replica(one) && is_replica(other) {
             risks.push(format!(
-                "the link between nodes {one} and {other} drops large packets; check its MTU"
+                "the link between nodes {one} and {other} drops large packets; check its MTU, and its losses"
             ));
         }
     }

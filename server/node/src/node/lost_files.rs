@@ -1,4 +1,5 @@
-//! Stops the node when its files are deleted or replaced while it runs, and repairs a damaged identity.
+//! Stops the node when its files are deleted or replaced while it runs. Also repairs a damaged identity, and probes
+//! whether the disk takes writes.
 //!
 //! Writes to a deleted file still succeed. Without this check the node would keep acknowledging writes that are lost at
 //! a restart. The check has its own thread, because a file system may block it.
@@ -28,6 +29,7 @@ pub(super) fn watch(inner: &Arc<Inner>) -> io::Result<()> {
                 Ok(true) => tracing::warn!("identity.json was damaged, and is written again"),
                 Err(error) => return inner.end(error.cause(), error.to_string()),
             }
+            inner.context.data.probe_writes();
             drop(inner);
             thread::sleep(limits::FILES_CHECKED_EVERY);
         }

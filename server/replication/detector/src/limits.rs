@@ -12,6 +12,8 @@ use std::time::Duration;
 /// Interval between two heartbeats to each peer. A peer may pause for `SILENCE_MIN` less this interval, and is not
 /// suspected.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(48);
+/// A round trip that exceeds the link's shortest by more is late. That takes a queue, or the loss of several packets.
+pub const ROUND_TRIP_LATE_BY: Duration = Duration::from_millis(120);
 /// The same while this node writes nothing. Heartbeats are most of an idle node's cost. The timeout stays, so a failure is
 /// found as soon, and a shorter pause of a peer can cause an election that delays no write.
 pub const IDLE_BEAT_INTERVAL: Duration = Duration::from_millis(96);

@@ -409,6 +409,7 @@ impl Machine {
             let measured = Measured {
                 round_trip: peer.round_trip.mean(),
                 round_trip_floor: peer.round_trip.floor(),
+                late_seconds: peer.round_trip.late_seconds(self.woke_at),
                 timeout: peer.timeout(own_lateness),
                 heard: peer.proved_at().map(|at| at.on(start)),
                 alive_since: peer.alive_since().map(|at| at.on(start)),

@@ -27,6 +27,8 @@ pub(super) struct Measured {
     pub round_trip: Option<Duration>,
     /// The round trip without the time in queues.
     pub round_trip_floor: Duration,
+    /// In how many of the recent seconds a round trip was late.
+    pub late_seconds: u32,
     /// How long the peer may be silent before it is suspected.
     pub timeout: Duration,
     /// The time at which the peer last proved to be alive.
@@ -166,6 +168,12 @@ impl Reporter {
         known.collect()
     }
 
+    /// Returns for each peer in how many of the last 10 seconds a round trip was late.
+    pub fn late_seconds(&self) -> Vec<(NodeId, u32)> {
+        let measured = self.measured.lock();
+        Vec::from_iter(measured.iter().map(|(node, it)| (*node, it.late_seconds)))
+    }
+
     /// Returns whether this node and `peer` are both unused, and their link is sound.
     pub fn is_quiet(&self, peer: NodeId) -> bool {
         let measured = self.measured.lock();
@@ -248,6 +256,7 @@ mod tests {
         Measured {
             round_trip: Some(Duration::from_micros(300)),
             round_trip_floor: Duration::from_micros(100),
+            late_seconds: 0,
             timeout: Duration::from_millis(200),
             heard: Some(ago(4)),
             alive_since: Some(ago(30)),

@@ -33,12 +33,21 @@ pub(super) struct RoundTrip {
     longest: Duration,
     longest_before: Duration,
     half_since: Time,
+    /// The recent seconds that had a late sample, each at its [`place`].
+    late_in: [Option<u64>; LATENESS_SECONDS],
 }
 
 impl RoundTrip {
     /// Adds a sample. `of_outage` means that the peer was suspected while the message was in flight.
     pub fn measured(&mut self, sample: Duration, of_outage: bool, now: Time) {
         let sample = sample.min(limits::ROUND_TRIP_COUNTED_MAX);
+        if self.measured.is_some() && sample > self.floor + limits::ROUND_TRIP_LATE_BY {
+            let second = now.since(Time::default()).as_secs();
+            // While TCP waits to send a packet again, no sample arrives. So a long one also stands for the second before.
+            for second in second.saturating_sub(u64::from(sample > SECOND))..=second {
+                self.late_in[place(second)] = Some(second);
+            }
+        }
         self.floor = match self.measured {
             None => sample,
             Some(_) => sample.min((self.floor * 63 + sample) / 64),
@@ -81,6 +90,13 @@ impl RoundTrip {
     /// Returns the round trip without the time in queues. It falls with any short sample, and rises slowly.
     pub fn floor(&self) -> Duration {
         self.floor
+    }
+
+    /// Counts the recent seconds in which a sample was far above the floor. One outage marks few, and lost packets many.
+    pub fn late_seconds(&self, now: Time) -> u32 {
+        let now = now.since(Time::default()).as_secs();
+        let is_recent = |second: &&u64| now < **second + LATENESS_SECONDS as u64;
+        self.late_in.iter().flatten().filter(is_recent).count() as u32
     }
 
     /// Returns whether the floor has caught up with the recent samples. Until then it needs many.
@@ -159,6 +175,23 @@ mod tests {
 
     fn at(ms: u64) -> Time {
         Time::from_micros(ms * 1000)
+    }
+
+    #[test]
+    fn lost_packets_make_many_seconds_late_and_one_outage_few() {
+        let late_seconds = |sample_ms: fn(u64) -> u64, asked_ms| {
+            let mut link = RoundTrip::default();
+            (0..200).for_each(|beat| link.measured(ms(sample_ms(beat)), false, at(beat * 50)));
+            link.late_seconds(at(asked_ms))
+        };
+        let lossy = |beat| if beat % 20 == 5 { 300 } else { 80 };
+        assert_eq!(late_seconds(lossy, 9_990), 10);
+        assert_eq!(late_seconds(lossy, 17_000), 2);
+        assert_eq!(
+            late_seconds(|beat| if beat == 150 { 5_000 } else { 80 }, 9_990),
+            2
+        );
+        assert_eq!(late_seconds(|_| 700, 9_990), 0, "that is distance");
     }
 
     #[test]

@@ -57,12 +57,14 @@ use self::{
 };
 use holdfast_consensus::raft::{AckedStates, NodeId};
 use holdfast_host::file_id;
+use holdfast_host::write_probe::WriteProbe;
 use holdfast_proto::v1::Roster;
 
 const LOCK: &str = "LOCK";
 const LOG: &str = "log";
+const STATE: &str = "state";
 /// The files and directories to remove when a node abandons the founding of a cluster.
-const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, "state"];
+const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, STATE];
 
 /// An open data directory.
 ///
@@ -78,6 +80,7 @@ pub struct DataDir {
     peers: Mutex<Records>,
     acked: Arc<AckedStates>,
     lock: File,
+    write_probe: WriteProbe,
 }
 
 impl DataDir {
@@ -184,6 +187,7 @@ impl DataDir {
             peers: Mutex::new(peers),
             acked: Arc::new(acked),
             lock,
+            write_probe: WriteProbe::default(),
         };
         if data.identity().begins_anew {
             data.remove_abandoned_founding()?;
@@ -205,6 +209,20 @@ impl DataDir {
         ];
         let is_missing = |path: &PathBuf| path.try_exists().is_ok_and(|exists| !exists);
         lock.or_else(|| needed.into_iter().find(is_missing))
+    }
+
+    /// Finds out whether the directory would take a write. The log and the state can have disks of their own. Blocks on
+    /// I/O.
+    pub fn probe_writes(&self) {
+        let (own, log) = (self.path.clone(), self.log_dir());
+        let (identity, owner) = (own.join(IDENTITY), log.join(log_owner::OWNER));
+        self.write_probe
+            .run(&[own.join(STATE), own, log, identity, owner]);
+    }
+
+    /// Returns what [`Self::probe_writes`] has found wrong.
+    pub fn write_fault(&self) -> Option<String> {
+        self.write_probe.fault()
     }
 
     /// Writes `identity.json` again if it is damaged, because the node could not start with it. Returns whether it was.

@@ -24,7 +24,9 @@ pub(super) async fn outsiders(
     let down = placed.filter(|it| it.health() == NodeHealth::Down);
     let asked = down.map(async |node| {
         let groups = client.groups(&nodes.get(&node.id)?.client_url).await.ok()?;
-        (groups.node_id == node.id).then_some((node.id, groups.stays_out_because))
+        // A wiped node has the id of its configuration, which the cluster may have replaced long ago.
+        let is_other_member = groups.node_id != node.id && nodes.contains_key(&groups.node_id);
+        (!is_other_member).then_some((node.id, groups.stays_out_because))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }

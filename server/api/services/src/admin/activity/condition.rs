@@ -1,9 +1,8 @@
 //! Collects the facts about this node that `holdfast_health` judges.
 
-use std::{collections::BTreeMap, time::SystemTime};
+use std::time::SystemTime;
 
 use holdfast_access::audit::AuditLog;
-use holdfast_config::{Config, TokenKind};
 use holdfast_detector::State;
 use holdfast_proto::{
     etcdserverpb::{AlarmMember, AlarmType},
@@ -23,11 +22,8 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
     let ends = context.tls.expiries().into_iter();
     let mut unheard = context.reporter.report();
     unheard.retain(|it| matches!(it.state, State::Suspected(_)));
-    let delays = context.reporter.round_trips().into_iter();
     let mut condition = NodeCondition {
-        link_delays_ms: delays
-            .map(|(node, it)| (node, it.mean.saturating_sub(it.floor).as_millis() as u64))
-            .collect(),
+        late_seconds: context.reporter.late_seconds().into_iter().collect(),
         unheard_peers_ms: unheard
             .iter()
             .map(|it| (it.node, it.since.unwrap_or_default().as_millis() as u64))
@@ -38,7 +34,7 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
             .stays_out_because()
             .unwrap_or_default(),
         faults: faults(context),
-        shared_settings: shared_settings(&context.config).into_iter().collect(),
+        shared_settings: shared_settings(context).collect(),
         is_disk_full: (context.registry.system())
             .is_some_and(|it| it.raft().disk_space().is_short()),
         certificate_seconds: ends
@@ -58,24 +54,10 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
     condition
 }
 
-/// Returns the settings with which a request would succeed at some nodes, and fail at others.
-fn shared_settings(config: &Config) -> BTreeMap<String, String> {
-    let token = match config.auth.token_kind() {
-        Ok(TokenKind::Jwt(options)) => format!("jwt with {}", options.sign_method),
-        _ => "simple".to_owned(),
-    };
-    let limits = &config.limits;
-    let settings = [
-        ("auth.token", token),
-        (
-            "limits.request_bytes_max",
-            limits.request_bytes_max.to_string(),
-        ),
-        ("limits.txn_ops_max", limits.txn_ops_max.to_string()),
-    ];
-    settings
-        .map(|(name, value)| (name.to_owned(), value))
-        .into()
+fn shared_settings(context: &ServiceContext) -> impl Iterator<Item = (String, String)> {
+    let settings = context.config.shared_settings().into_iter();
+    let settings = settings.chain(context.access.tokens.key_mark());
+    settings.map(|(name, value)| (name.to_owned(), value))
 }
 
 fn alarms_of(context: &ServiceContext, keyspace: &str) -> Vec<KeyspaceAlarm> {
@@ -126,6 +108,7 @@ fn faults(context: &ServiceContext) -> Vec<String> {
     );
     faults.extend(context.standing.read(Standing::warnings));
     faults.extend(context.keyspaces.held_because());
+    faults.extend(context.data.write_fault());
     faults.extend(context.integrity.clock_fault());
     faults.extend(context.access.audit.as_deref().and_then(AuditLog::fault));
     faults
