@@ -75,8 +75,9 @@ fn expected(fault: Fault) -> Expected {
         FullDisk(Nodes::All) => Expected::NoAnswer,
         FullDisk(_) => Expected::Findings(&[NodeDown, KeyspaceAtRisk]),
         PartitionClients | ClockJump | ClockSkew => Expected::Findings(&[NodeFaulty]),
-        ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | SlowFsync(_)
-        | StallDisk(_) | FullLog | IdleConnections | BusyMachine => Expected::Good,
+        ZoneFlap | Loss => Expected::Findings(&[LinkSlow]),
+        ZoneSlow | SlowLink | SlowBandwidth | Reset | SlowFsync(_) | StallDisk(_) | FullLog
+        | IdleConnections | BusyMachine => Expected::Good,
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower | OldCopyLeader => {
             Expected::Good
         }

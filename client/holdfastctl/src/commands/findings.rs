@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::future::OptionFuture;
 use holdfast_client::{
     Client, Error,
     proto::v1::{ActivityResponse, Budget, Finding, OverviewResponse, Severity},
@@ -29,8 +30,9 @@ impl Reports {
     pub async fn fetch(client: &Client, endpoint: Option<&str>) -> Self {
         let client = client.with_timeout(TIMEOUT);
         let activity = async {
-            match endpoint {
-                Some(endpoint) => client.activity_at(endpoint).await,
+            match OptionFuture::from(endpoint.map(|it| client.activity_at(it))).await {
+                Some(Err(error)) if is_unsupported(&error) => client.activity().await,
+                Some(answer) => answer,
                 None => client.activity().await,
             }
         };

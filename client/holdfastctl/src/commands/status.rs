@@ -3,23 +3,22 @@
 //! ```text
 //!   one node ─▶ placement, round-trip times and risks ──┐
 //!   every node, at the same time ─▶ its own state,      ├─▶ topology (topology.rs), or endpoints (endpoints.rs)
-//!               its view of its peers ──────────────────┘   or peers (../peers.rs); findings (../findings.rs)
+//!               its view of its peers ──────────────────┘   or peers (../peers.rs); findings (verdict.rs)
 //! ```
 //!
 //! etcd has no zones and no placement, so only the state of its endpoints is shown.
 
 mod backups;
-mod calls;
 mod endpoints;
 mod restores;
 mod topology;
+mod verdict;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     time::Duration,
 };
 
-use futures_util::future::{OptionFuture, join_all};
 use holdfast_client::{
     Client, Error, ErrorKind,
     proto::{
@@ -27,14 +26,14 @@ use holdfast_client::{
         v1::{ActivityResponse, Finding, Node, NodeHealth, OverviewResponse},
     },
 };
-use holdfast_health::{Kind, Verdict, blind_spots};
+use holdfast_health::{Kind, Verdict};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
 use self::backups::Backups;
 use super::{
     cluster::nodes,
-    findings::{self, Reports},
+    findings,
     operate::Notes,
     peers::{self, Seen},
 };
@@ -46,8 +45,6 @@ use crate::{
 
 /// The request timeout for a node that the cluster reports as down.
 const DOWN_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// The timeout of a request that repeats an answered one, at another node or address.
-const SECOND_OPINION_WITHIN: Duration = Duration::from_secs(3);
 
 /// The responses of one node to the requests of `status`.
 struct Row {
@@ -91,11 +88,9 @@ pub async fn status(
             None
         }
     };
-    let (rows, mut notes, mut reports, outsiders) = tokio::join!(
+    let (rows, mut notes) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
         Notes::ask(client, &dialer, &nodes),
-        OptionFuture::from(placement.as_ref().map(|_| Reports::fetch(client, None))),
-        calls::outsiders(client, &nodes, placement.as_ref()),
     );
     let mut rows = rows?;
     for (id, row) in rows.iter().filter(|(_, row)| row.status.is_ok()) {
@@ -106,20 +101,10 @@ pub async fn status(
             notes.ask_at(client, *id, &row.endpoint).await;
         }
     }
-    if let Some(first) = &placement
-        && let Some((endpoint, wider)) = wider_overview(client, first, &rows).await
-    {
-        (placement, reports) = (
-            Some(wider),
-            Some(Reports::fetch(client, Some(endpoint)).await),
-        );
+    let (mut findings, mut activity) = Default::default();
+    if let Some(overview) = &mut placement {
+        (findings, activity) = verdict::judge(client, overview, &rows, args.check).await;
     }
-    let calls = calls::all(client, &nodes, &rows, outsiders).await;
-    let judged = reports.as_ref().zip(placement.as_ref());
-    let mut findings = judged
-        .map(|(reports, it)| reports.judge(Ok(it), &calls))
-        .unwrap_or_default();
-    let activity = reports.and_then(|it| it.activity.ok()).unwrap_or_default();
     let (backups, data_bytes) = (Backups::of(&activity, &findings), data_bytes(&activity));
     let mut of_hashes = Vec::new();
     if args.hash {
@@ -166,28 +151,6 @@ pub async fn status(
     }
     let verdict = Verdict::of(if args.check { &findings } else { &of_hashes });
     Ok(code(&rows, verdict))
-}
-
-/// Returns the overview and the endpoint of a node that sees more than the `first` one has, which may be cut off.
-async fn wider_overview<'a>(
-    client: &Client,
-    first: &OverviewResponse,
-    rows: &'a BTreeMap<u64, Row>,
-) -> Option<(&'a str, OverviewResponse)> {
-    if blind_spots(first) == (0, 0) {
-        return None;
-    }
-    let client = client.with_timeout(SECOND_OPINION_WITHIN);
-    let others = rows
-        .iter()
-        .filter(|(id, row)| **id != first.node_id && row.status.is_ok());
-    let asked = others.map(async |(_, row)| {
-        let overview = client.placement_overview_at(&row.endpoint).await.ok()?;
-        Some((row.endpoint.as_str(), overview))
-    });
-    let overviews = join_all(asked).await.into_iter().flatten();
-    let widest = overviews.min_by_key(|(_, it)| blind_spots(it));
-    widest.filter(|(_, it)| blind_spots(it) < blind_spots(first))
 }
 
 fn is_in_tables(finding: &Finding) -> bool {

@@ -38,7 +38,7 @@ func (s Scenario) String() string {
 func (h *Harness) addFlags(flags *flag.FlagSet) {
 	flags.StringVar(&h.programs, "programs", "target/release", "the `directory` with holdfast and holdfast-jepsen")
 	flags.StringVar(&h.out, "out", "holdfast-jepsen-runs/robustness", "the `directory` for the runs that do not pass")
-	flags.DurationVar(&h.duration, "time", 12*time.Second, "the length of a run")
+	flags.DurationVar(&h.duration, "time", 24*time.Second, "the length of a run")
 	flags.IntVar(&h.jobs, "jobs", 2, "runs at a time")
 }
 

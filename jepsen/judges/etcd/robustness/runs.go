@@ -59,6 +59,7 @@ func runs(arguments []string) (Verdict, error) {
 	harness.addFlags(flags)
 	first := flags.Uint64("seed", 1, "the first seed")
 	wanted := flags.Int("runs", 100, "the number of runs that must be valid")
+	operations := flags.Int("operations", 0, "add runs until the valid ones have this many operations in all")
 	etcd := flags.String("etcd", "", "judge this etcd `program` in place of Holdfast")
 	if err := flags.Parse(arguments); err != nil {
 		return Unknown, err
@@ -66,9 +67,10 @@ func runs(arguments []string) (Verdict, error) {
 	var total Counts
 	tally, seed := map[Verdict]int{}, *first
 	// An unknown run counts as neither, so another seed takes its place. Many of them show a broken set-up.
-	for tally[Valid] < *wanted && tally[Invalid] == 0 && tally[Unknown] <= 1+*wanted/4 {
+	isEnough := func() bool { return tally[Valid] >= max(*wanted, 1) && total.Operations >= *operations }
+	for !isEnough() && tally[Invalid] == 0 && tally[Unknown] <= 1+*wanted/4 {
 		var scenarios []Scenario
-		for range *wanted - tally[Valid] {
+		for range max(*wanted-tally[Valid], harness.jobs, 1) {
 			scenarios = append(scenarios, draw(seed, *etcd))
 			seed++
 		}
@@ -87,7 +89,7 @@ func runs(arguments []string) (Verdict, error) {
 	switch {
 	case tally[Invalid] > 0:
 		return Invalid, nil
-	case tally[Valid] < max(*wanted, 1):
+	case !isEnough():
 		return Unknown, nil
 	}
 	return Valid, nil

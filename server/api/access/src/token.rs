@@ -67,7 +67,7 @@ pub type Extensions = BTreeMap<String, u64>;
 pub struct Tokens {
     /// The operator's JWT keys. `None` for simple tokens.
     keys: Option<Keys>,
-    key_mark: Option<(&'static str, String)>,
+    key_marks: Vec<(&'static str, String)>,
     life_seconds: u64,
     verified: Cache<Vec<u8>, Arc<Verified>>,
     /// The extensions from before this start of the node.
@@ -83,8 +83,19 @@ fn seconds(time: SystemTime) -> u64 {
     since_1970.unwrap_or_default().as_secs()
 }
 
-/// The mark is too short to help anyone guess a secret.
-fn key_mark(options: &JwtOptions) -> Option<(&'static str, String)> {
+fn key_marks(options: &JwtOptions) -> Vec<(&'static str, String)> {
+    // A node without it takes tokens, but no user can sign in there.
+    let private = if options.private_key.is_some() {
+        "given"
+    } else {
+        "missing"
+    };
+    let private = ("the priv-key in auth.token", private.to_owned());
+    key_checksum(options).into_iter().chain([private]).collect()
+}
+
+/// The checksum is too short to help anyone guess a secret.
+fn key_checksum(options: &JwtOptions) -> Option<(&'static str, String)> {
     let (name, file) = match &options.public_key {
         Some(file) => ("the checksum of the pub-key in auth.token", file),
         None => (
@@ -103,9 +114,9 @@ fn key_mark(options: &JwtOptions) -> Option<(&'static str, String)> {
 }
 
 impl Tokens {
-    /// Returns a name and a value by which nodes can compare their JWT keys.
-    pub fn key_mark(&self) -> Option<(&'static str, String)> {
-        self.key_mark.clone()
+    /// Returns the names and values by which nodes can compare their JWT keys.
+    pub fn key_marks(&self) -> Vec<(&'static str, String)> {
+        self.key_marks.clone()
     }
 
     /// Reads and checks the keys that a resolved configuration names.
@@ -117,7 +128,7 @@ impl Tokens {
         let life_seconds = (jwt.as_ref()).map_or(config.token_ttl_seconds, |it| it.ttl.as_secs());
         Ok(Self {
             keys: jwt.as_ref().map(Keys::load).transpose()?,
-            key_mark: jwt.as_ref().and_then(key_mark),
+            key_marks: jwt.as_ref().map(key_marks).unwrap_or_default(),
             life_seconds,
             verified: Cache::new(limits::TOKENS_REMEMBERED_MAX),
             earlier: Extensions::new(),
@@ -409,7 +420,7 @@ mod tests {
         };
         let mark = |secret| {
             std::fs::write(&file, secret).unwrap();
-            Tokens::load(&config).unwrap().key_mark().unwrap()
+            Tokens::load(&config).unwrap().key_marks()
         };
         assert_eq!(mark("one"), mark("one"));
         assert_ne!(mark("one"), mark("one\n"));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use holdfast_proto::v1::{
     ActivityResponse, BackupState, Budget, Finding, KeyspaceActivity, KeyspaceSettings, Member,
-    MemberRole, OverviewResponse, PlacedKeyspace, PlacedNode, SurvivalGoal,
+    MemberRole, OverviewResponse, PlacedKeyspace, SurvivalGoal,
 };
 
 use crate::{Kind, limits, nodes::is_down};
@@ -15,29 +15,38 @@ const NO_QUORUM: &str = "no quorum";
 /// The number of zones with which a keyspace survives the loss of one, unless it has another goal.
 const ZONES_FOR_SURVIVAL: usize = 3;
 
-/// Counts the leaders and the reports that an overview lacks. Of several overviews, the one with the fewest is right,
-/// because a node can miss a leader or a peer, but not invent one.
-pub fn blind_spots(overview: &OverviewResponse) -> (usize, usize) {
-    let leaderless = overview.keyspaces.iter().filter(|it| it.leader == 0);
+/// Counts the leaders that an overview lacks, the keyspaces that it cannot judge, and the nodes that it does not hear. Of
+/// several overviews, the one with the fewest is right, because a node can miss a leader or a peer, but not invent one.
+pub fn blind_spots(overview: &OverviewResponse) -> [usize; 3] {
+    let keyspaces = || overview.keyspaces.iter();
     let silent = (overview.nodes.iter()).filter(|it| it.is_report_missing || is_down(it));
-    (leaderless.count(), silent.count())
+    [
+        keyspaces().filter(|it| it.leader == 0).count(),
+        keyspaces()
+            .filter_map(|it| unseen_voter(overview, it))
+            .count(),
+        silent.count(),
+    ]
+}
+
+/// Returns a voter that is up, and of which the observer knows nothing. The fault may lie in the observer's own links,
+/// which are those of the keyspace only if it leads.
+fn unseen_voter(overview: &OverviewResponse, keyspace: &PlacedKeyspace) -> Option<u64> {
+    let mut nodes = overview.nodes.iter();
+    let silent = nodes.find(|it| it.is_report_missing && keyspace.voters.contains(&it.id))?;
+    (keyspace.leader != overview.node_id).then_some(silent.id)
 }
 
 pub(crate) fn judge_placements(overview: &OverviewResponse) -> Vec<Finding> {
-    let judge = |keyspace: &PlacedKeyspace| {
-        let mut nodes = overview.nodes.iter();
-        let silent = nodes.find(|it| it.is_report_missing && keyspace.voters.contains(&it.id));
-        let observer = overview.node_id;
-        match silent {
-            // The fault may lie in the observer's own links. They are those of the keyspace only if it leads.
-            Some(PlacedNode { id, .. }) if keyspace.leader != observer => {
-                let text = format!(
-                    "node {observer} has no report of voter {id}, which is up; if this lasts, check the network \
-                     between them, and that voter's peer address"
-                );
-                vec![Kind::Unknown.of_keyspace(&keyspace.name, text)]
-            }
-            _ => judge_risks(keyspace),
+    let judge = |keyspace| match unseen_voter(overview, keyspace) {
+        None => judge_risks(keyspace),
+        Some(id) => {
+            let text = format!(
+                "node {} has no report of voter {id}, which is up; if this lasts, check the network between them, \
+                 and their peer addresses",
+                overview.node_id
+            );
+            vec![Kind::Unknown.of_keyspace(&keyspace.name, text)]
         }
     };
     overview.keyspaces.iter().flat_map(judge).collect()

@@ -220,6 +220,22 @@ fn each_fact_causes_exactly_its_findings() {
 }
 
 #[test]
+fn the_overview_that_sees_the_most_has_the_fewest_blind_spots() {
+    let changes: [fn(&mut Cluster); 4] = [
+        |_| {},
+        |it| it.miss_report(1),
+        |it| it.miss_report(2),
+        |it| it.overview.keyspaces[0].leader = 0,
+    ];
+    let spots = changes.map(|change| {
+        let mut cluster = Cluster::new();
+        change(&mut cluster);
+        blind_spots(&cluster.overview)
+    });
+    assert!(spots.is_sorted_by(|one, next| one < next), "{spots:?}");
+}
+
+#[test]
 fn a_verdict_is_good_only_if_every_report_has_arrived() {
     let mut cluster = Cluster::new();
     let verdict = |facts| Verdict::of(&judge(facts));

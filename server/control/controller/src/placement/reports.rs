@@ -83,7 +83,7 @@ struct ClusterState {
     /// Sorted by name.
     keyspaces: Vec<Keyspace>,
     observed: Observed,
-    /// The nodes whose reports have arrived in time.
+    /// The nodes that have reported their groups in time.
     reporting: BTreeSet<NodeId>,
 }
 
@@ -157,6 +157,8 @@ impl Reports {
         let asked = self.observer.ask_all(self.here.keyspaces(), &*self.peers);
         let reports = asked.await;
         let mut observed = self.observer.combine(&wanted, &reports);
+        // A node tells a peer nothing of its groups until that peer has confirmed its data.
+        let telling = reports.iter().filter(|(_, it)| !it.groups.is_empty());
         for keyspace in &keyspaces {
             let seen = observed.keyspaces.get_mut(&keyspace.group_id);
             if let Some(seen) = seen {
@@ -166,7 +168,7 @@ impl Reports {
         Ok(ClusterState {
             keyspaces,
             observed,
-            reporting: reports.into_keys().collect(),
+            reporting: telling.map(|(node, _)| *node).collect(),
         })
     }
 

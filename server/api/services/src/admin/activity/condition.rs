@@ -56,7 +56,7 @@ pub(crate) fn own_condition(context: &ServiceContext, keyspaces: &[&str]) -> Nod
 
 fn shared_settings(context: &ServiceContext) -> impl Iterator<Item = (String, String)> {
     let settings = context.config.shared_settings().into_iter();
-    let settings = settings.chain(context.access.tokens.key_mark());
+    let settings = settings.chain(context.access.tokens.key_marks());
     settings.map(|(name, value)| (name.to_owned(), value))
 }
 

@@ -1,0 +1,123 @@
+//! Collects the facts that `holdfast_health` judges for `status`.
+//!
+//! The reports all come from one node, the one that sees the most. The first to answer may be cut off, or stay out.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use holdfast_client::{
+    Client,
+    proto::v1::{ActivityResponse, Finding, Member, NodeHealth, OverviewResponse},
+};
+use holdfast_health::{Call, blind_spots};
+
+use super::{DOWN_ANSWERS_WITHIN, Row, strip};
+use crate::commands::findings::Reports;
+
+/// The timeout of a request that repeats an answered one, at another node or address.
+const SECOND_OPINION_WITHIN: Duration = Duration::from_secs(3);
+const OTHER_NODE: &str = "it leads to another node";
+
+/// Returns the findings and the nodes' reports. Replaces `overview` if another node sees more. Only `--check` spends the
+/// time to try each member's own URL.
+pub(super) async fn judge(
+    client: &Client,
+    overview: &mut OverviewResponse,
+    rows: &BTreeMap<u64, Row>,
+    tries_urls: bool,
+) -> (Vec<Finding>, ActivityResponse) {
+    if let Some(wider) = wider_overview(client, overview, rows).await {
+        *overview = wider;
+    }
+    let observer = rows.get(&overview.node_id).filter(|it| it.status.is_ok());
+    let reports = Reports::fetch(client, observer.map(|it| it.endpoint.as_str())).await;
+    let nodes = reports.activity.iter().flat_map(|it| &it.nodes);
+    let members = nodes.filter_map(|it| it.member.as_ref());
+    let calls = members.map(|it| call(client, it, overview, rows, tries_urls));
+    let findings = reports.judge(Ok(overview), &join_all(calls).await);
+    (findings, reports.activity.unwrap_or_default())
+}
+
+async fn wider_overview(
+    client: &Client,
+    first: &OverviewResponse,
+    rows: &BTreeMap<u64, Row>,
+) -> Option<OverviewResponse> {
+    if blind_spots(first) == [0; 3] {
+        return None;
+    }
+    let client = client.with_timeout(SECOND_OPINION_WITHIN);
+    let others = rows
+        .iter()
+        .filter(|(id, row)| **id != first.node_id && row.status.is_ok());
+    let asked = others.map(|(_, row)| client.placement_overview_at(&row.endpoint));
+    let widest = join_all(asked)
+        .await
+        .into_iter()
+        .flatten()
+        .min_by_key(blind_spots);
+    widest.filter(|it| blind_spots(it) < blind_spots(first))
+}
+
+async fn call(
+    client: &Client,
+    member: &Member,
+    overview: &OverviewResponse,
+    rows: &BTreeMap<u64, Row>,
+    tries_url: bool,
+) -> Call {
+    let row = rows.get(&member.id);
+    let status = row.and_then(|it| it.status.as_ref().ok());
+    let mut call = Call {
+        node: member.id,
+        url: member.reported_client_url().unwrap_or_default().to_owned(),
+        has_answered: status.is_some(),
+        is_led: status.is_some_and(|it| it.leader != 0),
+        ..Call::default()
+    };
+    if !tries_url {
+        return call;
+    }
+    let placed = overview.nodes.iter().find(|it| it.id == member.id);
+    if placed.is_some_and(|it| it.health() == NodeHealth::Down) {
+        call.url_fault = Some("the member is down".to_owned());
+        call.stays_out_because = stays_out_because(client, &call, overview)
+            .await
+            .unwrap_or_default();
+    } else {
+        call.url_fault = url_fault(client, &call, row).await;
+    }
+    call
+}
+
+async fn stays_out_because(
+    client: &Client,
+    call: &Call,
+    overview: &OverviewResponse,
+) -> Option<String> {
+    let client = client.with_timeout(DOWN_ANSWERS_WITHIN);
+    let groups = client.groups(&call.url).await.ok()?;
+    // A wiped node has the id of its configuration, which the cluster may have replaced long ago.
+    let is_other_member =
+        groups.node_id != call.node && overview.nodes.iter().any(|it| it.id == groups.node_id);
+    (!is_other_member).then_some(groups.stays_out_because)
+}
+
+async fn url_fault(client: &Client, call: &Call, row: Option<&Row>) -> Option<String> {
+    let status = match row.filter(|it| strip(&it.endpoint) == strip(&call.url)) {
+        Some(row) => row.status.clone(),
+        None => {
+            client
+                .with_timeout(SECOND_OPINION_WITHIN)
+                .status(&call.url)
+                .await
+        }
+    };
+    match status.map(|it| it.header.unwrap_or_default()) {
+        Ok(header) => {
+            let is_ours = client.cluster_id().is_none_or(|it| it == header.cluster_id);
+            (header.member_id != call.node || !is_ours).then(|| OTHER_NODE.to_owned())
+        }
+        Err(error) => Some(error.to_string()),
+    }
+}
