@@ -1,8 +1,8 @@
 //! The findings from the caller's own calls to the members. They show what clients get, and peers cannot see.
 
-use holdfast_proto::v1::{Finding, OverviewResponse};
+use holdfast_proto::v1::{Finding, NodeHealth, OverviewResponse};
 
-use crate::{Kind, nodes::is_down};
+use crate::Kind;
 
 /// What the caller has found at the client port of one member.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,8 @@ pub(crate) fn judge(calls: &[Call], overview: &OverviewResponse) -> Vec<Finding>
     // From outside the clients' network, as through a tunnel, no URL works. That says nothing about the URLs.
     let is_distinct = |call: &Call| calls.iter().filter(|it| it.url == call.url).count() == 1;
     let is_among_clients = (calls.iter()).any(|it| it.url_fault.is_none() && is_distinct(it));
-    let is_up = |id| (overview.nodes.iter()).any(|it| it.id == id && !is_down(it));
+    let is_up =
+        |id| (overview.nodes.iter()).any(|it| it.id == id && it.health() != NodeHealth::Down);
     let finding = |call: &Call| {
         let Call { node, url, .. } = call;
         if !call.stays_out_because.is_empty() {

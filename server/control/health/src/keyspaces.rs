@@ -29,6 +29,16 @@ pub fn blind_spots(overview: &OverviewResponse) -> [usize; 3] {
     ]
 }
 
+/// Returns whether a change of a leader could explain all that is wrong. For a moment, the keyspace then has no leader, or
+/// one that has not heard from its followers yet. So such an overview counts only if it lasts.
+pub fn may_be_changing_leader(overview: &OverviewResponse) -> bool {
+    let lacks_replication = |it: &PlacedKeyspace| {
+        let is_heard = |id: &u64| *id == it.leader || it.lags.iter().any(|lag| lag.node_id == *id);
+        !it.risks.is_empty() && (it.leader == 0 || !it.voters.iter().all(is_heard))
+    };
+    !overview.nodes.iter().any(is_down) && overview.keyspaces.iter().any(lacks_replication)
+}
+
 /// Returns a voter that is up, and of which the observer knows nothing. The fault may lie in the observer's own links,
 /// which are those of the keyspace only if it leads.
 fn unseen_voter(overview: &OverviewResponse, keyspace: &PlacedKeyspace) -> Option<u64> {

@@ -25,7 +25,7 @@ use holdfast_proto::v1::{ActivityResponse, Budget, Finding, OverviewResponse, Se
 use self::links::DeadLinks;
 pub use self::{
     calls::Call,
-    keyspaces::blind_spots,
+    keyspaces::{blind_spots, may_be_changing_leader},
     kind::Kind,
     nodes::{judge_condition, judge_hashes},
 };

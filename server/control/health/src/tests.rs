@@ -1,6 +1,6 @@
 use holdfast_proto::v1::{
     BackupState, KeyspaceActivity, KeyspaceAlarm, KeyspaceSettings, KeyspaceState, Member,
-    NodeActivity, NodeCondition, NodeHealth, PlacedKeyspace, PlacedNode, SurvivalGoal,
+    NodeActivity, NodeCondition, NodeHealth, PlacedKeyspace, PlacedNode, ReplicaLag, SurvivalGoal,
     UnfinishedRestore,
 };
 
@@ -233,6 +233,23 @@ fn the_overview_that_sees_the_most_has_the_fewest_blind_spots() {
         blind_spots(&cluster.overview)
     });
     assert!(spots.is_sorted_by(|one, next| one < next), "{spots:?}");
+}
+
+#[test]
+fn only_a_lack_of_replication_among_running_nodes_gets_a_second_look() {
+    let mut cluster = Cluster::new();
+    assert!(!may_be_changing_leader(&cluster.overview));
+    cluster.overview.keyspaces[0].risks.push("no quorum".into());
+    assert!(may_be_changing_leader(&cluster.overview));
+    let mut replicated = cluster.overview.clone();
+    let lag = |node_id| ReplicaLag {
+        node_id,
+        ..Default::default()
+    };
+    replicated.keyspaces[0].lags = [2, 3].map(lag).into();
+    assert!(!may_be_changing_leader(&replicated));
+    cluster.kill(2);
+    assert!(!may_be_changing_leader(&cluster.overview));
 }
 
 #[test]

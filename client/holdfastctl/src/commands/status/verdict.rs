@@ -9,13 +9,16 @@ use holdfast_client::{
     Client,
     proto::v1::{ActivityResponse, Finding, Member, NodeHealth, OverviewResponse},
 };
-use holdfast_health::{Call, blind_spots};
+use holdfast_health::{Call, blind_spots, may_be_changing_leader};
 
 use super::{DOWN_ANSWERS_WITHIN, Row, strip};
 use crate::commands::findings::Reports;
 
 /// The timeout of a request that repeats an answered one, at another node or address.
 const SECOND_OPINION_WITHIN: Duration = Duration::from_secs(3);
+/// Together, these outlast a change of the leader between distant zones.
+const SECOND_LOOKS: usize = 3;
+const SECOND_LOOK_AFTER: Duration = Duration::from_millis(400);
 const OTHER_NODE: &str = "it leads to another node";
 
 /// Returns the findings and the nodes' reports. Replaces `overview` if another node sees more. Only `--check` spends the
@@ -26,6 +29,14 @@ pub(super) async fn judge(
     rows: &BTreeMap<u64, Row>,
     tries_urls: bool,
 ) -> (Vec<Finding>, ActivityResponse) {
+    for _ in 0..SECOND_LOOKS {
+        if may_be_changing_leader(overview) {
+            tokio::time::sleep(SECOND_LOOK_AFTER).await;
+            if let Ok(later) = client.placement_overview().await {
+                *overview = later;
+            }
+        }
+    }
     if let Some(wider) = wider_overview(client, overview, rows).await {
         *overview = wider;
     }

@@ -5,7 +5,6 @@ pub(crate) mod condition;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use holdfast_detector::State;
 use holdfast_keyspace::SYSTEM;
 use holdfast_monitor::Peers;
 use holdfast_proto::{
@@ -49,7 +48,7 @@ pub(crate) async fn own_activity(
     }
 }
 
-/// Asks all members for their activity, except those that are suspected.
+/// Asks all members for their activity, except those that a call cannot reach.
 pub(super) async fn activities(
     context: &Arc<ServiceContext>,
     query: ActivityQuery,
@@ -57,11 +56,11 @@ pub(super) async fn activities(
     let (roster, reports) = (context.registry.members.now(), context.reporter.report());
     let ask = async |member: &Member| {
         let state = reports.iter().find(|it| it.node == member.id);
-        let activity = match state.map(|report| report.state) {
+        let activity = match state.map(|report| report.can_be_called) {
             _ if member.id == context.config.node.id => {
                 Some(own_activity(context.clone(), query.clone()).await)
             }
-            Some(State::Suspected(_)) => None,
+            Some(false) => None,
             _ => {
                 context
                     .gossip

@@ -83,6 +83,21 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_moving_leader_is_no_lost_quorum() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            until_says(&cluster, "status --check", 0, "default").await;
+            let urls = [cluster.node(1).client_url()];
+            for to in [1, 2, 3].repeat(4) {
+                let check = output(command(cluster.dir(), &urls, "holdfastctl status --check"));
+                let ((_, text), ()) = tokio::join!(check, cluster.make_leader(to));
+                assert!(!text.contains("KeyspaceDown"), "{text}");
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn a_node_that_was_not_asked_passes_no_check() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
