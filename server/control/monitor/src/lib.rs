@@ -16,6 +16,7 @@
 mod activity;
 mod budgets;
 pub mod clients;
+mod crashes;
 mod disk;
 mod drills;
 mod error;
@@ -41,8 +42,8 @@ use holdfast_keyspace::{Keyspaces, Registry};
 use tokio::sync::{Notify, watch};
 
 use self::{
-    activity::Recent, budgets::Ledger, clients::Clients, disk::Disk, incidents::Incidents,
-    peers::PeerReports, series::Series, traces::Traces, traffic::Traffic,
+    activity::Recent, budgets::Ledger, clients::Clients, crashes::Crashes, disk::Disk,
+    incidents::Incidents, peers::PeerReports, series::Series, traces::Traces, traffic::Traffic,
 };
 pub use self::{error::MonitorError, peers::Peers};
 
@@ -85,6 +86,7 @@ pub struct Monitor {
     peer_reports: PeerReports,
     ledger: Ledger,
     incidents: Incidents,
+    crashes: Arc<Crashes>,
     groups_started: Notify,
 }
 
@@ -97,6 +99,7 @@ impl Monitor {
             traces,
             sources,
             recent: Recent::default(),
+            crashes: Arc::default(),
             disk: Disk::default(),
             series: Series::default(),
             peer_reports: PeerReports::default(),

@@ -145,3 +145,8 @@ pub const DRILL_LASTS_MS_MAX: u64 = 24 * 3_600_000;
 pub const DRILL_CHARACTERS_MAX: usize = 300;
 /// How long a stopping node waits to export its last trace spans. At the bound: the spans are lost.
 pub const TRACES_FLUSH_MAX: Duration = Duration::from_secs(1);
+
+/// How long a crash counts as recent. A node that was repaired passes the check again after this time.
+pub const CRASHES_COUNT_FOR: Duration = Duration::from_secs(30);
+/// A node with more recent crashes reports a fault.
+pub const RECENT_CRASHES_MAX: usize = 1;

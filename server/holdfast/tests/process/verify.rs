@@ -93,8 +93,11 @@ fn equal_replicas_have_equal_hashes_and_every_damaged_file_is_named() {
 
         let mut damaged = 0;
         for (path, bytes) in files(&dirs[0]) {
-            // This file holds no data and is never synced, so a power cut may damage it. A node then ignores it.
-            if path.ends_with("last-run") || path.ends_with("last-run.next") {
+            // These files hold no data and are never synced, so a power cut may damage them. A node then ignores them.
+            if ["last-run", "last-run.next", "crashes"]
+                .iter()
+                .any(|it| path.ends_with(it))
+            {
                 continue;
             }
             let is_segment = path.extension().is_some_and(|ending| ending == "log");

@@ -92,26 +92,33 @@ async fn call(
     let placed = overview.nodes.iter().find(|it| it.id == member.id);
     if placed.is_some_and(|it| it.health() == NodeHealth::Down) {
         call.url_fault = Some("the member is down".to_owned());
-        call.stays_out_because = stays_out_because(client, &call, overview)
-            .await
-            .unwrap_or_default();
+        let why = stays_out_because(client, &call.url, member.id, overview).await;
+        call.stays_out_because = why.unwrap_or_default();
     } else {
         call.url_fault = url_fault(client, &call, row).await;
+        // The member is up, so a process that stays out under its id is another one.
+        if let Some(Row { endpoint, .. }) = row.filter(|it| strip(&it.endpoint) != strip(&call.url))
+            && let Some(why) = stays_out_because(client, endpoint, member.id, overview).await
+        {
+            call.stays_out_because =
+                format!("its copy at {endpoint}, and not the member itself: {why}");
+        }
     }
     call
 }
 
 async fn stays_out_because(
     client: &Client,
-    call: &Call,
+    url: &str,
+    id: u64,
     overview: &OverviewResponse,
 ) -> Option<String> {
     let client = client.with_timeout(DOWN_ANSWERS_WITHIN);
-    let groups = client.groups(&call.url).await.ok()?;
+    let groups = client.groups(url).await.ok()?;
     // A wiped node has the id of its configuration, which the cluster may have replaced long ago.
     let is_other_member =
-        groups.node_id != call.node && overview.nodes.iter().any(|it| it.id == groups.node_id);
-    (!is_other_member).then_some(groups.stays_out_because)
+        groups.node_id != id && overview.nodes.iter().any(|it| it.id == groups.node_id);
+    Some(groups.stays_out_because).filter(|why| !why.is_empty() && !is_other_member)
 }
 
 async fn url_fault(client: &Client, call: &Call, row: Option<&Row>) -> Option<String> {

@@ -100,6 +100,10 @@ impl Monitor {
         let stopped_at_ms = written_at_ms
             .fold(stopped_at_ms, u64::max)
             .min(wall_clock_ms());
+        if !last_run.is_planned_stop {
+            let (crashes, dir) = (self.crashes.clone(), self.sources.data_dir.clone());
+            spawn_blocking(move || crashes.record(&dir, stopped_at_ms));
+        }
         let mut without_quorum = BTreeMap::new();
         for mut observation in last_run.observations {
             if observation.ended_at_ms == 0 {
@@ -116,6 +120,11 @@ impl Monitor {
             is_planned: last_run.is_planned_stop,
             without_quorum,
         })
+    }
+
+    /// Returns what an operator must know if this node keeps crashing.
+    pub fn crash_fault(&self) -> Option<String> {
+        self.crashes.fault(wall_clock_ms())
     }
 
     fn last_run(&self, is_planned_stop: bool) -> LastRun {

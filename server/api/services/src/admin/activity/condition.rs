@@ -109,6 +109,7 @@ fn faults(context: &ServiceContext) -> Vec<String> {
     faults.extend(context.standing.read(Standing::warnings));
     faults.extend(context.keyspaces.held_because());
     faults.extend(context.data.write_fault());
+    faults.extend(context.monitor.crash_fault());
     faults.extend(context.integrity.clock_fault());
     faults.extend(context.access.audit.as_deref().and_then(AuditLog::fault));
     faults
