@@ -16,7 +16,7 @@ use holdfast_detector::PeerTrust;
 use holdfast_keyspace::{Keyspaces, Registry};
 use holdfast_standing::{Action, Event, Facts, Groups, Outward, Own, Phase, Standing};
 use holdfast_tls::{Certificate, Dialer, Revocation, rustls::Connection};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 
 use crate::{GrpcTransport, limits, trust::Trust};
@@ -27,6 +27,9 @@ pub struct Participation {
     standing: Mutex<Standing>,
     /// Written only under the lock of `standing`, so it never goes back.
     outward: watch::Sender<Outward>,
+    /// The same value, for callers. One that borrowed it from the channel and then asked a question would block a step,
+    /// and wait for that step for good.
+    latest: RwLock<Arc<Outward>>,
     for_node: mpsc::Sender<Action>,
     registry: Arc<Registry>,
     keyspaces: Arc<Keyspaces>,
@@ -45,7 +48,9 @@ impl Participation {
         transport: Arc<GrpcTransport>,
     ) -> (Arc<Self>, mpsc::Receiver<Action>) {
         let (for_node, actions) = mpsc::channel(limits::ACTIONS_WAITING_MAX);
+        let latest = RwLock::new(Arc::new(outward.borrow().clone()));
         let participation = Self {
+            latest,
             standing: Mutex::new(Standing::new(own, &registry.members.now())),
             outward,
             for_node,
@@ -79,9 +84,9 @@ impl Participation {
         ask(&self.standing.lock())
     }
 
-    /// Returns the current consequences of the standing. Drop the result before the next step.
-    pub fn outward(&self) -> watch::Ref<'_, Outward> {
-        self.outward.borrow()
+    /// Returns the current consequences of the standing. The result holds no lock.
+    pub fn outward(&self) -> Arc<Outward> {
+        self.latest.read().clone()
     }
 
     /// Returns a receiver of the consequences of the standing.
@@ -113,8 +118,10 @@ impl Participation {
     }
 
     fn publish(&self, next: Outward) {
-        if *self.outward.borrow() != next {
-            log_change(&self.outward.borrow(), &next);
+        let before = self.outward();
+        if *before != next {
+            log_change(&before, &next);
+            *self.latest.write() = Arc::new(next.clone());
             self.outward.send_replace(next);
         }
     }

@@ -55,7 +55,9 @@ async fn probe(node: &Node, path: &str) -> Result<(), String> {
         socket.write_all(request.as_bytes()).await?;
         socket.read_to_string(&mut answer).await
     };
-    asked.await.map_err(|error| error.to_string())?;
+    let asked = tokio::time::timeout(PATIENCE, asked).await;
+    let answered = asked.expect("the node hangs");
+    answered.map_err(|error| error.to_string())?;
     let is_ok = answer.starts_with("HTTP/1.1 200");
     is_ok.then_some(()).ok_or(answer)
 }
