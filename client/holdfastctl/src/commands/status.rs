@@ -57,6 +57,13 @@ struct Row {
     seen: Seen,
 }
 
+impl Row {
+    fn stays_out(&self) -> bool {
+        let mut errors = self.status.iter().flat_map(|it| &it.errors);
+        errors.any(|it| it.starts_with("holdfast: this node stays out"))
+    }
+}
+
 /// Fetches the placement of all keyspaces. Returns `None` if the server has no placement API, as with etcd.
 pub async fn overview(client: &Client) -> Option<Result<OverviewResponse, Error>> {
     match client.placement_overview().await {
@@ -278,12 +285,13 @@ async fn ask_all(
             hash: None,
             seen,
         };
-        // A node may be known under two addresses. Prefer the address that answers.
+        // A node may be known under two addresses. Prefer the address that answers. A copy of a member has its id too,
+        // and must not hide behind it.
         match rows.entry(seen_as) {
             Entry::Vacant(slot) => {
                 slot.insert(row);
             }
-            Entry::Occupied(mut slot) if slot.get().status.is_err() => {
+            Entry::Occupied(mut slot) if slot.get().status.is_err() || row.stays_out() => {
                 slot.insert(row);
             }
             Entry::Occupied(_) => {}

@@ -95,10 +95,10 @@ mod slow {
         cluster.advertise(3, &other);
         let check = format!("holdfastctl --endpoints {other} status --check");
         cluster.until_ok(&format!(
-            "{check} | grep 'node 3: its client URL .* leads to another node'"
+            "{check} | grep 'node 3: .*its client URL .* leads to another node'"
         ));
         cluster.until_ok(&format!(
-            "holdfastctl --endpoints {other},{own} status --check"
+            "holdfastctl --endpoints {other},{own} status --check | grep 'NodeFaulty: node 3: .*its client URL'"
         ));
         cluster.exits(1, &check);
     }

@@ -35,7 +35,7 @@ pub(crate) fn judge(calls: &[Call], overview: &OverviewResponse) -> Vec<Finding>
         let why = call.url_fault.as_ref().filter(|_| is_up(*node))?;
         let fault = format!("it is up, but its client URL {url} fails from here: {why}");
         if !call.has_answered {
-            let advice = "check that URL, its port and its certificate, or add the node's address to --endpoints";
+            let advice = "check that URL and the node's log, or add its address to --endpoints";
             return Some(Kind::Unknown.of_node(*node, format!("{fault}; {advice}")));
         }
         let advice = "correct the URL that it advertises, or the way to it";

@@ -40,7 +40,9 @@ pub(super) async fn judge(
     if let Some(wider) = wider_overview(client, overview, rows).await {
         *overview = wider;
     }
-    let observer = rows.get(&overview.node_id).filter(|it| it.status.is_ok());
+    let can_report = |row: &&Row| row.status.is_ok() && !row.stays_out();
+    let observer = rows.get(&overview.node_id).filter(can_report);
+    let observer = observer.or_else(|| rows.values().find(can_report));
     let reports = Reports::fetch(client, observer.map(|it| it.endpoint.as_str())).await;
     let nodes = reports.activity.iter().flat_map(|it| &it.nodes);
     let members = nodes.filter_map(|it| it.member.as_ref());
