@@ -2,16 +2,17 @@
 package launch
 
 import (
-	"errors"
+	"bytes"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"os/exec"
 	"syscall"
 	"time"
 )
 
-const opensWithin = 60 * time.Second
+const startsWithin = 60 * time.Second
 
 // FreeAddress returns an address on which nothing listens now.
 func FreeAddress() (string, error) {
@@ -36,15 +37,35 @@ func Start(command *exec.Cmd, log io.Writer) (stop func(), err error) {
 	}, nil
 }
 
-// UntilOpen waits until an address takes connections.
-func UntilOpen(address string) error {
-	for deadline := time.Now().Add(opensWithin); ; time.Sleep(10 * time.Millisecond) {
+// UntilLogged waits until a log file contains `text`.
+func UntilLogged(path, text string) error {
+	return until(func() error {
+		log, err := os.ReadFile(path)
+		if err == nil && !bytes.Contains(log, []byte(text)) {
+			return fmt.Errorf("%s does not say %q", path, text)
+		}
+		return err
+	})
+}
+
+func untilOpen(address string) error {
+	return until(func() error {
 		connection, err := net.Dial("tcp", address)
+		if err != nil {
+			return err
+		}
+		return connection.Close()
+	})
+}
+
+func until(try func() error) error {
+	for deadline := time.Now().Add(startsWithin); ; time.Sleep(10 * time.Millisecond) {
+		err := try()
 		if err == nil {
-			return connection.Close()
+			return nil
 		}
 		if time.Now().After(deadline) {
-			return errors.Join(fmt.Errorf("%s has not opened within %s", address, opensWithin), err)
+			return fmt.Errorf("no start within %s: %w", startsWithin, err)
 		}
 	}
 }
@@ -58,7 +79,7 @@ func Proxy(holdfast, endpoints string, log io.Writer, flags ...string) (address 
 	if stop, err = Start(exec.Command(holdfast, arguments...), log); err != nil {
 		return "", nil, err
 	}
-	if err = UntilOpen(address); err != nil {
+	if err = untilOpen(address); err != nil {
 		stop()
 		return "", nil, err
 	}

@@ -96,7 +96,7 @@ type Server struct {
 	stops []func()
 }
 
-// StartEtcd starts the server, and waits until it takes connections.
+// StartEtcd starts the server, and waits until it serves. Some tests time their first call.
 func StartEtcd(config *Config) (_ *Etcd, err error) {
 	if os.Getenv(ServerVariable) == "" {
 		return nil, errors.New(ServerVariable + " is not set")
@@ -118,7 +118,7 @@ func StartEtcd(config *Config) (_ *Etcd, err error) {
 		return nil, err
 	}
 	server.stops = append(server.stops, stop)
-	if err := launch.UntilOpen(onLoopback(config.ListenClientUrls).Host); err != nil {
+	if err := launch.UntilLogged(log.Name(), "ready to serve client requests"); err != nil {
 		return nil, err
 	}
 	if holdfast := os.Getenv(ProxyVariable); holdfast != "" {
@@ -147,7 +147,7 @@ func (s *Server) Stop() {
 	s.stops = nil
 }
 
-// ReadyNotify is ready at once, because both servers hold requests until they can answer.
+// ReadyNotify is ready at once, because StartEtcd has waited.
 func (s *Server) ReadyNotify() <-chan struct{} { return closed[struct{}]() }
 
 // Cluster returns the server, which is the only member.
