@@ -94,7 +94,7 @@ fn key_marks(options: &JwtOptions) -> Vec<(&'static str, String)> {
     key_checksum(options).into_iter().chain([private]).collect()
 }
 
-/// The checksum is too short to help anyone guess a secret.
+/// Reports show the checksum, and the key may be a secret. So it has only 16 bits, which cannot confirm a guess.
 fn key_checksum(options: &JwtOptions) -> Option<(&'static str, String)> {
     let (name, file) = match &options.public_key {
         Some(file) => ("the checksum of the pub-key in auth.token", file),
