@@ -86,8 +86,9 @@ fn a_token_that_use_has_kept_alive_outlasts_a_crash() {
             wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, token)])
                 .await
         };
-        let idle = root.authenticate("root", PASSWORD).await.unwrap();
-        let used = root.authenticate("ann", PASSWORD).await.unwrap();
+        // A user's tokens of one second are equal, and the client `root` uses its own. So the idle one is Ann's.
+        let idle = root.authenticate("ann", PASSWORD).await.unwrap();
+        let used = root.authenticate("root", PASSWORD).await.unwrap();
         let stated_end = std::time::Instant::now() + LIFE + Duration::from_secs(1);
         while std::time::Instant::now() < stated_end {
             read(&cluster, &used).await.unwrap();
