@@ -39,6 +39,10 @@ func main() {
 	}
 	// The proxy serves only Holdfast, so etcd without it is the measure for both ways.
 	theirs := mustRun(*etcd, "", *only, filepath.Join(*out, "etcd"))
+	if failed := failures(theirs); len(failed) > 0 {
+		fmt.Fprintln(os.Stderr, "kubernetes: the tests do not work here, because these fail on etcd:", failed)
+		os.Exit(2)
+	}
 	hasPassed := true
 	for _, proxy := range []string{"", *holdfast} {
 		way := map[bool]string{true: "direct", false: "proxy"}[proxy == ""]
@@ -56,6 +60,11 @@ func main() {
 // lost returns the tests that pass in `theirs`, and fail or do not run in `ours`.
 func lost(theirs, ours Results) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(theirs)), func(name string) bool { return !theirs[name] || ours[name] })
+}
+
+// failures returns the tests and the packages that have not passed.
+func failures(results Results) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(results)), func(name string) bool { return results[name] })
 }
 
 func mustRun(server, proxy, only, dir string) Results {
@@ -76,7 +85,6 @@ func runTests(server, proxy, only, dir string) (Results, error) {
 	command := exec.Command("go", append([]string{"test", "-json", "-count=1", "-p=3", "-vet=off", "-timeout=20m", "-run=" + only}, packages...)...)
 	command.Env = append(os.Environ(), embed.ServerVariable+"="+server, embed.ProxyVariable+"="+proxy, embed.LogsVariable+"="+logs)
 	command.Stderr = os.Stderr
-	// The exit code only repeats what the events say.
 	events, runErr := command.Output()
 	results, output, err := parse(events)
 	started, countErr := os.ReadDir(logs)
@@ -84,7 +92,9 @@ func runTests(server, proxy, only, dir string) (Results, error) {
 		return nil, err
 	}
 	passed := len(lost(results, nil))
-	fmt.Printf("%s: %d of %d tests pass, on %d servers\n", filepath.Base(dir), passed, len(results), len(started))
+	fmt.Printf("%s: %d of %d tests and subtests pass, on %d servers\n", filepath.Base(dir), passed, len(results), len(started))
+	// A package can fail outside of its tests, as in its build.
+	results["all packages"] = runErr == nil
 	if passed == 0 || len(started) == 0 {
 		return nil, errors.Join(fmt.Errorf("no test has judged a server; see %s", dir), runErr)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +30,7 @@ type Scenario struct {
 	seed         uint64
 	traffic      string
 	throughProxy bool
+	program      string   // The server, if it is not the usual Holdfast.
 	flags        []string // For holdfast-jepsen run.
 }
 
@@ -43,7 +46,7 @@ func (h *Harness) addFlags(flags *flag.FlagSet) {
 }
 
 // runAll prints each outcome. It keeps the files of the runs for which `isExpected` is false.
-func (h *Harness) runAll(scenarios []Scenario, isExpected func(Outcome) bool) ([]Outcome, error) {
+func (h *Harness) runAll(scenarios []Scenario, isExpected func(Scenario, Outcome) bool) ([]Outcome, error) {
 	outcomes := make([]Outcome, len(scenarios))
 	var group errgroup.Group
 	group.SetLimit(max(h.jobs, 1))
@@ -54,7 +57,7 @@ func (h *Harness) runAll(scenarios []Scenario, isExpected func(Outcome) bool) ([
 				return err
 			}
 			fmt.Printf("%s\n    %s\n", scenario, outcomes[at])
-			if isExpected(outcomes[at]) {
+			if isExpected(scenario, outcomes[at]) {
 				return os.RemoveAll(dir)
 			}
 			return nil
@@ -79,21 +82,47 @@ func (h *Harness) run(scenario Scenario, dir string) (outcome Outcome, err error
 	grace := 2*patience + 2*searchTimeMax
 	command := exec.Command(filepath.Join(h.programs, "holdfast-jepsen"), "run", "--exec", shellWords(judge), "--out", dir,
 		fmt.Sprint("--seed=", scenario.seed), "--time="+milliseconds(h.duration), "--exec-grace="+milliseconds(grace))
+	command.Args = append(command.Args, "--bin="+cmp.Or(scenario.program, filepath.Join(h.programs, "holdfast")))
 	command.Args = append(command.Args, scenario.flags...)
 	output, harnessErr := command.CombinedOutput()
 	if _, hasRun := errors.AsType[*exec.ExitError](harnessErr); harnessErr != nil && !hasRun {
 		return outcome, harnessErr
 	}
 
-	text, err := os.ReadFile(filepath.Join(dir, outcomeFile))
-	if err == nil {
-		err = json.Unmarshal(text, &outcome)
+	var results HarnessResults
+	if err := errors.Join(readJSON(filepath.Join(dir, outcomeFile), &outcome), readJSON(filepath.Join(dir, "results.json"), &results)); err != nil {
+		return outcome, fmt.Errorf("%s has no verdict:\n%s", scenario.name, strings.TrimSpace(string(output)))
 	}
-	// The harness also knows whether the faults took effect, and whether a node has crashed.
-	if err != nil || (outcome.Verdict == Valid && harnessErr != nil) {
-		return Outcome{Unknown, "harness", strings.TrimSpace(string(output)), outcome.Counts}, nil
+	return results.combine(outcome), nil
+}
+
+// HarnessResults is what holdfast-jepsen has seen: whether the faults took effect, and whether a node has crashed.
+type HarnessResults struct {
+	Verdict      Verdict
+	Reasons      []string
+	Shortcomings []string
+}
+
+// combine returns the outcome of a whole run. A crash is invalid, because another seed replaces an unknown run.
+func (h HarnessResults) combine(judged Outcome) Outcome {
+	hasCrashed := slices.ContainsFunc(h.Shortcomings, func(it string) bool { return strings.Contains(it, "ended by itself") })
+	switch {
+	case judged.Verdict == Invalid:
+		return judged
+	case hasCrashed:
+		return Outcome{Invalid, checkHarness, strings.Join(h.Shortcomings, "; "), judged.Counts}
+	case judged.Verdict == Valid && h.Verdict != Valid:
+		return Outcome{h.Verdict, checkHarness, strings.Join(h.Reasons, "; "), judged.Counts}
 	}
-	return outcome, nil
+	return judged
+}
+
+func readJSON(path string, value any) error {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, value)
 }
 
 func milliseconds(duration time.Duration) string {

@@ -34,7 +34,7 @@ func judge(arguments []string) (Verdict, error) {
 	perSecond := flags.Int("rate", 600, "requests per second")
 	proxy := flags.String("proxy", "", "send the traffic through proxies of this Holdfast `program`")
 	out := flags.String("out", ".", "the `directory` for the outcome, and for the histories of a run that does not pass")
-	if err := flags.Parse(arguments); err != nil {
+	if err := parse(flags, arguments); err != nil {
 		return Unknown, err
 	}
 	kind := traffics[*name]
@@ -56,10 +56,14 @@ func judge(arguments []string) (Verdict, error) {
 	}
 
 	reports, watched, err := record(endpoints, kind, *duration, *perSecond)
-	if err != nil {
+	var outcome Outcome
+	if stuck, isStuck := errors.AsType[Stuck](err); isStuck {
+		outcome = Outcome{Verdict: Invalid, Check: checkProgress, Reason: stuck.Error()}
+	} else if err != nil {
 		return Unknown, err
+	} else {
+		outcome = check(reports, watched, validate.Config{ExpectRevisionUnique: kind.ExpectUniqueRevision()})
 	}
-	outcome := check(reports, watched, validate.Config{ExpectRevisionUnique: kind.ExpectUniqueRevision()})
 	fmt.Println(outcome)
 	if outcome.Verdict != Valid {
 		err = writeJSON(filepath.Join(*out, "histories.json"), reports)

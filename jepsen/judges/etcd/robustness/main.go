@@ -8,6 +8,7 @@
 package main
 
 import (
+	"flag"
 	"fmt"
 	"os"
 )
@@ -19,6 +20,14 @@ const usage = `usage: robustness COMMAND [FLAG...]
   judge    send traffic to HOLDFAST_ENDPOINTS, and judge the answers
 
 Add -h to a command for its flags.`
+
+// parse refuses a stray word, after which Go would ignore all flags.
+func parse(flags *flag.FlagSet, arguments []string) error {
+	if err := flags.Parse(arguments); err != nil || flags.NArg() == 0 {
+		return err
+	}
+	return fmt.Errorf("%q is no flag", flags.Arg(0))
+}
 
 func main() {
 	commands := map[string]func([]string) (Verdict, error){"runs": runs, "planted": planted, "judge": judge}

@@ -21,13 +21,18 @@ func (v Verdict) exitCode() int {
 	return map[Verdict]int{Valid: 0, Invalid: 1, Unknown: 2}[v]
 }
 
-// The names of etcd's three checks, and of our own search for the committed order.
+// The names of etcd's three checks, and of our own.
 const (
 	checkLinearization = "linearization"
 	checkWatch         = "watch"
 	checkSerializable  = "serializable"
 	checkOrder         = "order"
+	checkProgress      = "progress"
+	checkHarness       = "harness"
 )
+
+// A run with fewer answered operations proves too little.
+const operationsMin = 200
 
 // Counts says what the checks have seen.
 type Counts struct {
@@ -106,6 +111,9 @@ func conclude(result validate.RobustnessResult, counts Counts) Outcome {
 		case check.seen == 0:
 			return Outcome{Unknown, check.name, "it has seen nothing", counts}
 		}
+	}
+	if counts.Operations < operationsMin {
+		return Outcome{Unknown, checkLinearization, "it has seen too little", counts}
 	}
 	return Outcome{Verdict: Valid, Counts: counts}
 }

@@ -1,9 +1,10 @@
 package main
 
 import (
-	"errors"
+	"bytes"
 	"flag"
 	"fmt"
+	"os/exec"
 	"slices"
 )
 
@@ -26,29 +27,36 @@ func planted(arguments []string) (Verdict, error) {
 	flags := flag.NewFlagSet("planted", flag.ExitOnError)
 	harness.addFlags(flags)
 	program := flags.String("planted-bin", "", "a Holdfast `program` that was built with the feature planted-bugs")
-	if err := flags.Parse(arguments); err != nil {
+	if err := parse(flags, arguments); err != nil {
 		return Unknown, err
 	}
-	if *program == "" {
-		return Unknown, errors.New("-planted-bin is missing")
+	if version, _ := exec.Command(*program, "--version").Output(); !bytes.Contains(version, []byte("planted bugs: compiled in")) {
+		return Unknown, fmt.Errorf("-planted-bin: %q is no Holdfast with the feature planted-bugs", *program)
 	}
 	missed := slices.Clone(bugs)
 	for try := uint64(1); try <= triesMax && len(missed) > 0; try++ {
 		var scenarios []Scenario
+		checkOf := map[string]string{}
 		for _, bug := range missed {
+			name := fmt.Sprint(bug.name, "-", try)
+			checkOf[name] = bug.check
 			scenarios = append(scenarios, Scenario{
-				name:    fmt.Sprint(bug.name, "-", try),
+				name:    name,
 				seed:    try,
 				traffic: bug.traffic,
-				flags:   []string{"--bin=" + *program, "--server-env=HOLDFAST_PLANTED_BUG=" + bug.name, "--nemesis=" + bug.nemesis},
+				program: *program,
+				flags:   []string{"--server-env=HOLDFAST_PLANTED_BUG=" + bug.name, "--nemesis=" + bug.nemesis},
 			})
 		}
-		outcomes, err := harness.runAll(scenarios, func(it Outcome) bool { return it.Verdict == Invalid })
+		isRejected := func(scenario Scenario, it Outcome) bool {
+			return it.Verdict == Invalid && it.Check == checkOf[scenario.name]
+		}
+		outcomes, err := harness.runAll(scenarios, isRejected)
 		if err != nil {
 			return Unknown, err
 		}
 		for at, outcome := range slices.Backward(outcomes) {
-			if outcome.Verdict == Invalid && outcome.Check == missed[at].check {
+			if isRejected(scenarios[at], outcome) {
 				missed = slices.Delete(missed, at, at+1)
 			}
 		}

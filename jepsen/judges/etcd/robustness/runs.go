@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -36,7 +37,7 @@ func draw(seed uint64, etcd string) Scenario {
 	scenario := Scenario{name: fmt.Sprint("seed-", seed), seed: seed, traffic: pick(slices.Sorted(maps.Keys(traffics)))}
 	layout, nemeses := pick(layouts), []string{pick(nodeFaults), pick(linkFaults)}
 	if etcd != "" {
-		scenario.flags = []string{"--target=etcd", "--bin=" + etcd}
+		scenario.program, scenario.flags = etcd, []string{"--target=etcd"}
 	} else {
 		scenario.throughProxy = random.IntN(4) == 0
 		scenario.flags = strings.Fields(pick(ownSettings))
@@ -61,20 +62,23 @@ func runs(arguments []string) (Verdict, error) {
 	wanted := flags.Int("runs", 100, "the number of runs that must be valid")
 	operations := flags.Int("operations", 0, "add runs until the valid ones have this many operations in all")
 	etcd := flags.String("etcd", "", "judge this etcd `program` in place of Holdfast")
-	if err := flags.Parse(arguments); err != nil {
+	if err := parse(flags, arguments); err != nil {
 		return Unknown, err
+	}
+	if *wanted < 1 {
+		return Unknown, errors.New("-runs must be at least 1")
 	}
 	var total Counts
 	tally, seed := map[Verdict]int{}, *first
 	// An unknown run counts as neither, so another seed takes its place. Many of them show a broken set-up.
-	isEnough := func() bool { return tally[Valid] >= max(*wanted, 1) && total.Operations >= *operations }
+	isEnough := func() bool { return tally[Valid] >= *wanted && total.Operations >= *operations }
 	for !isEnough() && tally[Invalid] == 0 && tally[Unknown] <= 1+*wanted/4 {
 		var scenarios []Scenario
 		for range max(*wanted-tally[Valid], harness.jobs, 1) {
 			scenarios = append(scenarios, draw(seed, *etcd))
 			seed++
 		}
-		outcomes, err := harness.runAll(scenarios, func(it Outcome) bool { return it.Verdict == Valid })
+		outcomes, err := harness.runAll(scenarios, func(_ Scenario, it Outcome) bool { return it.Verdict == Valid })
 		if err != nil {
 			return Unknown, err
 		}

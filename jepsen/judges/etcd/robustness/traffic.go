@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/tests/v3/robustness/client"
 	"go.etcd.io/etcd/tests/v3/robustness/identity"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
@@ -27,11 +28,16 @@ var traffics = map[string]traffic.Traffic{
 const (
 	// The longest wait for a cluster that has no fault, or whose faults have just ended.
 	patience = 60 * time.Second
-	// How long calls without a deadline, and the witness, get after the end of the traffic.
+	// How long calls without a deadline get after the end of the traffic.
 	endGrace = 5 * time.Second
 	// Each compaction keeps up to this many revisions. etcd's watches begin up to 100 revisions back.
 	keptRevisionsMax = 150
 )
+
+// Stuck is the error of a cluster that makes no progress, although it has no fault.
+type Stuck string
+
+func (s Stuck) Error() string { return string(s) }
 
 // record sends the traffic to an empty cluster. It returns the histories, and what each revision did.
 func record(endpoints []string, kind traffic.Traffic, duration time.Duration, perSecond int) ([]report.ClientReport, map[int64]Change, error) {
@@ -55,7 +61,7 @@ func record(endpoints []string, kind traffic.Traffic, duration time.Duration, pe
 		if err != nil {
 			return nil, nil, err
 		}
-		watching.Go(func() { witness.follow(watchCtx, node) })
+		watching.Go(func() { witness.follow(watchCtx, endpoint, node) })
 	}
 
 	var sending sync.WaitGroup
@@ -80,9 +86,9 @@ func record(endpoints []string, kind traffic.Traffic, duration time.Duration, pe
 	if err != nil {
 		return nil, nil, err
 	}
-	catchingUp, cancelCatchingUp := context.WithTimeout(context.Background(), endGrace)
-	defer cancelCatchingUp()
-	for witness.wholeUpTo() < last && pause(catchingUp, progressInterval) {
+	if endpoint, isSilent := witness.silentOne(endpoints, last, serves, patience); isSilent {
+		why := fmt.Sprintf("the watch on %s has stopped at revision %d of %d", endpoint, witness.reachedAt(endpoint), last)
+		return nil, nil, Stuck(why)
 	}
 	stopWatching()
 	watching.Wait()
@@ -126,6 +132,19 @@ func writeLast(own *client.RecordingClient, ids identity.Provider) (revision int
 	return revision, err
 }
 
+// serves says whether an endpoint answers a linearizable read. That read stays out of the histories.
+func serves(endpoint string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	node, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()})
+	if err != nil {
+		return false
+	}
+	defer node.Close()
+	_, err = node.Get(ctx, "end")
+	return err == nil
+}
+
 // repeat makes a call until it succeeds.
 func repeat(call func(context.Context) error) error {
 	for deadline := time.Now().Add(patience); ; time.Sleep(pauseAfterFailure) {
@@ -136,7 +155,7 @@ func repeat(call func(context.Context) error) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("the cluster has not served within %s: %w", patience, err)
+			return Stuck(fmt.Sprintf("the cluster has not served within %s: %s", patience, err))
 		}
 	}
 }

@@ -18,11 +18,12 @@ const (
 type Witness struct {
 	mutex   sync.Mutex
 	changes map[int64]Change
-	whole   int64 // No revision up to this one is missing.
+	whole   int64            // No revision up to this one is missing.
+	reached map[string]int64 // The last revision that the watch on each endpoint has delivered.
 }
 
 func newWitness() *Witness {
-	return &Witness{changes: map[int64]Change{}, whole: 1}
+	return &Witness{changes: map[int64]Change{}, whole: 1, reached: map[string]int64{}}
 }
 
 // wholeUpTo returns the highest revision that may be compacted without a loss for the witness.
@@ -32,8 +33,29 @@ func (w *Witness) wholeUpTo() int64 {
 	return w.whole
 }
 
+func (w *Witness) reachedAt(endpoint string) int64 {
+	w.mutex.Lock()
+	defer w.mutex.Unlock()
+	return w.reached[endpoint]
+}
+
+// silentOne waits until the watch on each endpoint has delivered the revision `last`, and returns one that does not.
+// etcd's checks judge a watch only up to its last event. A node that does not serve, such as a removed one, is excused.
+func (w *Witness) silentOne(endpoints []string, last int64, serves func(string) bool, waitMax time.Duration) (string, bool) {
+	deadline := time.Now().Add(waitMax)
+	for _, endpoint := range endpoints {
+		for w.reachedAt(endpoint) < last && (w.wholeUpTo() < last || serves(endpoint)) {
+			if time.Now().After(deadline) {
+				return endpoint, true
+			}
+			time.Sleep(progressInterval)
+		}
+	}
+	return "", false
+}
+
 // note keeps the first report of each revision. A response has whole revisions.
-func (w *Witness) note(events []model.WatchEvent) {
+func (w *Witness) note(endpoint string, events []model.WatchEvent) {
 	changes := map[int64]Change{}
 	for _, event := range events {
 		if changes[event.Revision] == nil {
@@ -47,6 +69,7 @@ func (w *Witness) note(events []model.WatchEvent) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
 	for revision, change := range changes {
+		w.reached[endpoint] = max(w.reached[endpoint], revision)
 		if w.changes[revision] == nil {
 			w.changes[revision] = change
 		}
@@ -57,7 +80,7 @@ func (w *Witness) note(events []model.WatchEvent) {
 }
 
 // follow watches all keys through one node, until the context ends.
-func (w *Witness) follow(ctx context.Context, node *client.RecordingClient) {
+func (w *Witness) follow(ctx context.Context, endpoint string, node *client.RecordingClient) {
 	const withPrefix, withProgress, withPrevious = true, true, true
 	var asking sync.WaitGroup
 	defer asking.Wait()
@@ -67,9 +90,11 @@ func (w *Witness) follow(ctx context.Context, node *client.RecordingClient) {
 			_ = node.RequestProgress(ctx)
 		}
 	})
+	next := int64(2)
 	for goesOn := true; goesOn; goesOn = pause(ctx, pauseAfterFailure) {
-		for response := range node.Watch(ctx, "", w.wholeUpTo()+1, withPrefix, withProgress, withPrevious) {
-			w.note(client.ToWatchResponse(response, time.Time{}).Events)
+		for response := range node.Watch(ctx, "", next, withPrefix, withProgress, withPrevious) {
+			w.note(endpoint, client.ToWatchResponse(response, time.Time{}).Events)
+			next = max(next, w.reachedAt(endpoint)+1, response.CompactRevision)
 		}
 	}
 }
