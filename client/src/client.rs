@@ -7,17 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_proto::{
-    etcdserverpb::{
-        HashKvRequest, HashKvResponse, Member, MemberListRequest, MemberListResponse,
-        MoveLeaderRequest, StatusRequest, StatusResponse,
-    },
-    metadata::KEYSPACE,
-    v1::{
-        DebugCreateGroupsRequest, DebugDropGroupsRequest, GroupsRequest, GroupsResponse, NewGroup,
-        Node, NodesRequest, PeersRequest, PeersResponse, TransferLeaderRequest, WarningsRequest,
-    },
-};
+use holdfast_proto::metadata::KEYSPACE;
 use tokio::time::timeout;
 use tonic::{
     Request,
@@ -210,86 +200,6 @@ impl Client {
 
     pub(crate) async fn run<R: Rpc>(&self, request: R) -> Result<R::Response> {
         self.core.run(request, &self.scope, self.limits).await
-    }
-
-    /// Returns the members of the cluster, from etcd's `MemberList` call.
-    pub async fn members(&self) -> Result<Vec<Member>> {
-        Ok(self.member_list().await?.members)
-    }
-
-    /// Like [`members`](Self::members), but also returns the response header.
-    pub async fn member_list(&self) -> Result<MemberListResponse> {
-        self.run(MemberListRequest { linearizable: true }).await
-    }
-
-    /// Returns the nodes of the cluster with their zones. etcd does not support this.
-    pub async fn nodes(&self) -> Result<Vec<Node>> {
-        Ok(self.run(NodesRequest {}).await?.nodes)
-    }
-
-    /// Returns the status of the node at `endpoint`, without retries or failover.
-    pub async fn status(&self, endpoint: &str) -> Result<StatusResponse> {
-        self.ask(endpoint, StatusRequest {}).await
-    }
-
-    /// Returns the hash of the data at `revision` (0 for the current one) on the node at `endpoint`, without retries or
-    /// failover.
-    pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse> {
-        self.ask(endpoint, HashKvRequest { revision }).await
-    }
-
-    /// Returns the Raft groups on the node at `endpoint`, without retries or failover. etcd does not support this.
-    pub async fn groups(&self, endpoint: &str) -> Result<GroupsResponse> {
-        self.ask(endpoint, GroupsRequest {}).await
-    }
-
-    /// Returns the failure detector's view of all nodes from the node at `endpoint`, without retries or failover. etcd
-    /// does not support this.
-    pub async fn peers(&self, endpoint: &str) -> Result<PeersResponse> {
-        self.ask(endpoint, PeersRequest {}).await
-    }
-
-    /// Returns the warnings of the node at `endpoint` for its operator, such as a certificate that expires soon.
-    pub async fn warnings(&self, endpoint: &str) -> Result<Vec<String>> {
-        Ok(self.ask(endpoint, WarningsRequest {}).await?.warnings)
-    }
-
-    /// Starts Raft groups on the node at `endpoint` only. It is for tests and measurements, and the node must allow it.
-    #[doc(hidden)]
-    pub async fn debug_create_groups(&self, endpoint: &str, groups: Vec<NewGroup>) -> Result<()> {
-        let created = self.ask(endpoint, DebugCreateGroupsRequest { groups });
-        created.await.map(drop)
-    }
-
-    /// Drops Raft groups on the node at `endpoint` only. It is for tests and measurements, and the node must allow it.
-    #[doc(hidden)]
-    pub async fn debug_drop_groups(&self, endpoint: &str, ids: Vec<u64>) -> Result<()> {
-        let dropped = self.ask(endpoint, DebugDropGroupsRequest { ids });
-        dropped.await.map(drop)
-    }
-
-    /// Transfers the leadership of this client's keyspace to another node, and returns the id of the new leader. If
-    /// `to_node` is 0, Holdfast chooses the node; etcd requires an id.
-    pub async fn transfer_leader(&self, to_node: u64) -> Result<u64> {
-        if self.server_kind() != ServerKind::Etcd {
-            let keyspace = self.keyspace_name().await?;
-            return Ok(self
-                .run(TransferLeaderRequest { keyspace, to_node })
-                .await?
-                .leader);
-        }
-        // etcd accepts `MoveLeader` only on the current leader, so find that node first.
-        for endpoint in self.core.cluster.endpoints().iter() {
-            let Ok(status) = self.status(&endpoint.url).await else {
-                continue;
-            };
-            if status.header.is_some_and(|h| h.member_id == status.leader) {
-                self.ask(&endpoint.url, MoveLeaderRequest { target_id: to_node })
-                    .await?;
-                return Ok(to_node);
-            }
-        }
-        Err(Error::new(ErrorKind::NoLeader, Effect::None))
     }
 
     /// Sends a request to one endpoint, without retries or failover.

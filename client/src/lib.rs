@@ -33,6 +33,7 @@
 //! | Exclude other processes, with fencing | [`Client::lock`], [`Lock`] | `lock.rs` |
 //! | Choose a leader | [`Client::campaign`], [`Client::observe`] | `election.rs` |
 //! | Share a keyspace between applications | [`Client::namespace`] | `namespace.rs` |
+//! | Manage users, keyspaces, members and backups | [`Client::admin`] | |
 //!
 //! The methods have the names of the `etcd-client` crate. Options are methods of the request instead of an argument.
 //! A lock or a leadership is a value with its own `unlock`, `proclaim` and `resign`, so that dropping it releases it.
@@ -79,8 +80,7 @@
 //                                                    │                     │
 //                                        distance: round trips    endpoint: connections, breaker
 
-mod auth;
-mod backup;
+mod admin;
 mod breaker;
 mod budget;
 mod builder;
@@ -96,23 +96,17 @@ mod error;
 mod hangs;
 mod host_names;
 mod key_range;
-mod keyspaces;
 mod kv;
 mod leader;
 mod lease;
 mod list_watch;
 mod lock;
-mod maintenance;
-mod membership;
-mod monitor;
 mod namespace;
 mod peak;
-mod placement;
 pub mod proto;
 // Only `holdfast proxy` needs it. It stays public for existing callers.
 #[doc(hidden)]
 pub mod relay;
-mod rollouts;
 mod route;
 mod rpc;
 mod sessions;
@@ -123,8 +117,7 @@ mod uplink;
 mod verdict;
 mod watch;
 
-pub use auth::Password;
-pub use backup::SnapshotStream;
+pub use admin::{Admin, Password, SnapshotStream};
 pub use breaker::BreakerState;
 pub use builder::{ClientBuilder, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT};
 pub use bytes::Bytes;

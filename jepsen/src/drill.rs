@@ -97,6 +97,7 @@ pub(crate) async fn drill(
     terminal::print(&outcome);
     if let Err(error) = fleet
         .client
+        .admin()
         .record_drill(outcome.for_scoreboard(&plan))
         .await
     {

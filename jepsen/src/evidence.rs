@@ -28,7 +28,6 @@ pub mod report;
 pub mod results;
 mod run;
 pub mod scoreboard;
-pub(crate) mod span;
 pub mod story;
 pub mod summary;
 

@@ -12,6 +12,8 @@
 //! - An open entry may or may not have taken effect, so its remedy must be harmless on a healthy node.
 //! - A remedy needs only the journal, because the file that described the cluster may be gone.
 
+mod identity;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
@@ -22,7 +24,8 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{cluster::process::Identity, history::NodeId};
+pub use self::identity::Identity;
+use crate::history::NodeId;
 
 /// The file name of the journal in a run's directory.
 pub const JOURNAL: &str = "broken.jsonl";

@@ -22,7 +22,6 @@ mod effect;
 mod ending;
 #[cfg(test)]
 mod fake_cluster;
-pub mod fault;
 pub mod incident;
 pub mod incidents;
 mod injected;
@@ -30,7 +29,6 @@ mod injection;
 mod installs;
 mod join_and_remove;
 pub mod member_list;
-pub mod names;
 mod network;
 pub mod observe;
 mod placement;
@@ -42,16 +40,15 @@ mod scarcity;
 pub mod schedule;
 mod state_loss;
 mod switches;
-pub mod target;
 mod zones;
 
-#[cfg(test)]
-pub(crate) use self::fault::{LAGS, LEADERLESS};
 pub use self::{
     active_faults::ActiveFaults,
-    fault::Fault,
     incident::Incident,
     observe::Observer,
     radius::BlastRadius,
     schedule::{Nemesis, Plan},
 };
+pub use crate::fault::Fault;
+#[cfg(test)]
+pub(crate) use crate::fault::{LAGS, LEADERLESS};

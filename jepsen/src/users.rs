@@ -165,12 +165,16 @@ pub async fn admit_load(operator: &Client) -> Result<(), Error> {
         key: "jepsen".into(),
         range_end: holdfast_client::prefix_end(b"jepsen"),
     };
-    operator.role_grant_permission(LOAD, permission).await
+    operator
+        .admin()
+        .role_grant_permission(LOAD, permission)
+        .await
 }
 
 /// Makes `keyspace` the default keyspace of the user that runs the load.
 pub async fn direct_load_to(operator: &Client, keyspace: &str) -> Result<(), Error> {
     operator
+        .admin()
         .user_set_default_keyspace(LOAD, Some(keyspace))
         .await
 }
@@ -186,7 +190,11 @@ pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Erro
     if let Some((name, password)) = operator() {
         client = client.user(name, password);
     }
-    client.connect_lazy()?.add_node("", peer_url).await?;
+    client
+        .connect_lazy()?
+        .admin()
+        .add_node("", peer_url)
+        .await?;
     Ok(())
 }
 
@@ -203,20 +211,23 @@ impl SignedIn {
         let mut signed_in = Self::default();
         if create {
             let (client, password) = (cluster.clone().connect_lazy()?, secret());
-            client.role_add(LOAD).await?;
+            client.admin().role_add(LOAD).await?;
             for user in [ROOT, LOAD] {
-                client.user_add(user, Password::Text(&password)).await?;
-                client.user_grant_role(user, user).await?;
+                client
+                    .admin()
+                    .user_add(user, Password::Text(&password))
+                    .await?;
+                client.admin().user_grant_role(user, user).await?;
             }
             RUN.lock().password = Some(password);
             admit_load(&client).await?;
-            client.auth_enable().await?;
+            client.admin().auth_enable().await?;
         }
         let Some((name, password)) = operator() else {
             return Ok(signed_in);
         };
         let client = cluster.user(&name, &password).connect_lazy()?;
-        if client.auth_status().await?.enabled {
+        if client.admin().auth_status().await?.enabled {
             renew_tokens(&client).await?;
             signed_in.renewing.spawn(async move {
                 loop {

@@ -25,11 +25,11 @@ mod announced;
 mod awaited;
 #[path = "../../../server/replication/consensus/src/raft/read_index/claim.rs"]
 mod claim;
-#[path = "../../../server/replication/consensus/src/group/copies.rs"]
+#[path = "../../../server/replication/consensus/src/group/proposals/copies.rs"]
 mod copies;
 #[path = "../../../server/replication/standing/src/gate.rs"]
 mod gate;
-#[path = "../../../server/replication/consensus/src/group/quorum_read/log_ends.rs"]
+#[path = "../../../server/replication/consensus/src/group/reads/quorum/log_ends.rs"]
 mod log_ends;
 #[path = "../../../server/replication/consensus/src/raft/follower_commit/planted_proof.rs"]
 mod planted_proof;

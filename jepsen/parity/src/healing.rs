@@ -137,7 +137,7 @@ impl<'a> Trial<'a> {
         let puts = (0..KEYS).map(async |n| client.put(format!("key-{n}"), vec![7; 256]).await);
         let puts = stream::iter(puts).buffer_unordered(64);
         puts.try_for_each(async |_| Ok(())).await?;
-        let victim = client.status(first).await?.leader;
+        let victim = client.admin().status(first).await?.leader;
         Ok(Self {
             cluster,
             program,
@@ -305,7 +305,7 @@ impl<'a> Trial<'a> {
         }
         let other = self.working.iter().find(|node| **node != self.victim);
         let client = self.client(*other.context("no other node")?)?;
-        let list = client.node_list().await?;
+        let list = client.admin().node_list().await?;
         let is_full_voter = |status: &&MemberStatus| {
             let voting = status
                 .replicas
@@ -332,7 +332,7 @@ impl<'a> Trial<'a> {
             ensure!(voters.iter().any(is_voter), "node {node} is not a voter");
         }
         if failure == Failure::ReplicaDiffers {
-            let events = client.events(None).await?.events;
+            let events = client.admin().events(None).await?.events;
             ensure!(
                 events.iter().any(|event| event.text.contains("rebuilt")),
                 "the replica is not rebuilt"

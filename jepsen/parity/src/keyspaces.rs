@@ -135,7 +135,7 @@ async fn create(client: &Client, name: &str, at: usize) -> Result<()> {
         home: format!("zone-{}", at % 3 + 1),
         ..Default::default()
     };
-    client.create_keyspace(name, settings).await?;
+    client.admin().create_keyspace(name, settings).await?;
     Ok(())
 }
 
@@ -196,7 +196,7 @@ async fn churn(cluster: &Cluster, client: &Client, ctl: &Ctl, duration: Duration
             let puts = (0..200).map(async |n| keyspace.put(format!("{n}"), vec![b'v'; 4096]).await);
             let puts = stream::iter(puts).buffer_unordered(CONCURRENCY);
             puts.try_for_each(async |_| Ok(())).await?;
-            client.drop_keyspace(&name, &name, true).await?;
+            client.admin().drop_keyspace(&name, &name, true).await?;
             cycles += 1;
         }
         println!("{cycles} cycles of create, fill and drop");

@@ -141,7 +141,7 @@ async fn create(cluster: &Cluster, keyspace: &'static str, leader: u64) -> Resul
         ..Default::default()
     };
     let client = Client::connect(addresses.clone()).await?;
-    client.create_keyspace(keyspace, settings).await?;
+    client.admin().create_keyspace(keyspace, settings).await?;
     let deadline = Instant::now() + LEADER_WAIT_MAX;
     let is_led = |group: &Group| group.keyspace == keyspace && group.leader == leader;
     for node in &cluster.nodes {

@@ -279,7 +279,7 @@ pub async fn propose(
         ..Command::default()
     };
     let proposed = if rand::random_bool(0.3) {
-        let id = group.own_retry_id(deadline).await?;
+        let id = group.proposals().own_retry_id(deadline).await?;
         (command.client_id, command.request_seq) = (id.client_id.clone(), id.seq);
         group.propose(command, deadline).await
     } else {
@@ -298,7 +298,7 @@ async fn read_with_limit(
     let limit = rand::random_range(1..100) * TICK;
     // Many events share one reading of the simulated clock, so wait a tick longer.
     sleep(limit + TICK).await;
-    let fresh = group.no_staler_than(limit, deadline).await;
+    let fresh = group.reads().no_staler_than(limit, deadline).await;
     fresh.map_err(|too_stale| too_stale.why)?;
     read_locally(group, key)
 }

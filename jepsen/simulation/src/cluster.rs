@@ -61,9 +61,11 @@ pub fn voter(layout: &Layout, node: NodeId) -> Voter {
 pub async fn change_members(leader: Process, change: MemberChange) {
     let status = leader.group.status();
     let [voters, learners] = [status.voters, status.learners].map(BTreeSet::from_iter);
-    let changing = leader
-        .group
-        .change_members((&voters, &learners), change.clone(), deadline());
+    let changing =
+        leader
+            .group
+            .members()
+            .change_members((&voters, &learners), change.clone(), deadline());
     let changed = leader.cpu.run(changing).await;
     tracing::info!(leader = leader.id.node, ?change, ?changed);
 }
@@ -116,7 +118,7 @@ impl Cluster {
         let layout = self.network.layout;
         let step = async || {
             let leader = self.network.leader()?;
-            if leader.group.confirmed_members().await == Some(layout.nodes().collect()) {
+            if leader.group.members().confirmed_members().await == Some(layout.nodes().collect()) {
                 return Some(());
             }
             let status = leader.group.status();

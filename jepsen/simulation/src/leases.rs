@@ -77,7 +77,12 @@ impl ShortLeases {
         let query = LeaseQuery { ids, renew: false };
         let have_expired = async || {
             let group = network.leader()?.group;
-            let times = group.lease_times(&query, deadline()).await.ok()?.times;
+            let times = group
+                .leases()
+                .lease_times(&query, deadline())
+                .await
+                .ok()?
+                .times;
             times.iter().all(|it| it.granted_seconds == 0).then_some(())
         };
         eventually("end of the abandoned leases", have_expired).await
@@ -149,6 +154,7 @@ async fn renew(process: &Process, id: i64, deadline: Instant) -> Result<i64, Gro
         let (ids, renew) = (vec![id], true);
         async move {
             group
+                .leases()
                 .lease_times(&LeaseQuery { ids, renew }, deadline)
                 .await
         }

@@ -13,11 +13,11 @@ use std::fmt;
 
 use super::Anomaly;
 use crate::{
-    evidence::span::{answered, spans},
     history::{
         ClientEvent, Data, History, Kind, Op,
         call::{Answer, Call},
     },
+    span::{answered, spans},
 };
 
 /// One second, in nanoseconds.

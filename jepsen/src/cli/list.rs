@@ -3,11 +3,7 @@
 use clap::ValueEnum;
 
 use crate::{
-    nemesis::{Incident, names},
-    program::fault,
-    suite::Suite,
-    terminal,
-    workload::Workload,
+    fault::names, nemesis::Incident, program::fault, suite::Suite, terminal, workload::Workload,
 };
 
 pub(super) fn list() {

@@ -305,7 +305,7 @@ async fn ask_version(addr: &str) -> holdfast_client::Result<String> {
         .discover(false)
         .timeout(ANSWER_WITHIN)
         .connect_lazy()?;
-    Ok(client.status(addr).await?.version)
+    Ok(client.admin().status(addr).await?.version)
 }
 
 #[async_trait]

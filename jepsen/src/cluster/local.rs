@@ -311,7 +311,10 @@ impl LocalCluster {
             .discover(false);
         let client = client.connect_lazy().map_err(|error| error.to_string())?;
         // The response describes a local replica only once this node has one.
-        while !matches!(client.describe_keyspace("default").await, Ok((_, Some(_)))) {
+        while !matches!(
+            client.admin().describe_keyspace("default").await,
+            Ok((_, Some(_)))
+        ) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         Ok(())
@@ -403,6 +406,7 @@ async fn until_zones_are_known(founders: &[Node]) -> Result<(), String> {
             .discover(false);
         let client = client.connect_lazy().map_err(|error| error.to_string())?;
         while !client
+            .admin()
             .placement_overview()
             .await
             .is_ok_and(|seen| seen.nodes.iter().all(|it| is_real(&it.zone)))

@@ -11,10 +11,8 @@ mod preloaded;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    fs::File,
-    io,
-    io::Write,
+    fs::{self, File},
+    io::{self, Write},
     os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
     process::ExitStatus,
@@ -30,12 +28,12 @@ use super::{
     attribution::Owners,
     peak_memory::PeakMemory,
     preload::Preload,
-    process::{Identity, Launch, Process},
+    process::{Launch, Process},
     target::Target,
 };
 use crate::{
     history::NodeId,
-    journal::{Journal, Remedy},
+    journal::{Identity, Journal, Remedy},
 };
 
 /// How long a new cluster may take until all nodes serve.

@@ -7,8 +7,6 @@
 //! - A signal never reaches an unrelated process, because a child's id is not reused before the child is reaped.
 //! - A terminal's Ctrl-C reaches only the harness, because each node has its own process group.
 
-mod identity;
-
 use std::{
     ffi::OsString,
     fs::File,
@@ -24,7 +22,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-pub use self::identity::Identity;
+pub use crate::journal::Identity;
 
 /// Time between two polls of a process that is about to exit or to pause.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);

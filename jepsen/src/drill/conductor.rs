@@ -58,7 +58,8 @@ struct Repair {
 /// Waits until the node reports a leader for every keyspace, and gets an answer from the leader of `system`.
 async fn until_serving(client: &Client) {
     let is_led = |overview: OverviewResponse| overview.keyspaces.iter().all(|it| it.leader != 0);
-    while !(client.keyspaces().await.is_ok() && client.placement_overview().await.is_ok_and(is_led))
+    while !(client.admin().keyspaces().await.is_ok()
+        && client.admin().placement_overview().await.is_ok_and(is_led))
     {
         sleep(POLL_INTERVAL).await;
     }
@@ -175,7 +176,7 @@ impl<'a> Conductor<'a> {
             ..end.clone()
         };
         let client = &self.fleet.working(&self.broken()).client;
-        if let Err(error) = client.announce_drill(begin).await {
+        if let Err(error) = client.admin().announce_drill(begin).await {
             terminal::note(format_args!(
                 "warning: the incident will not be marked as a drill: {error}"
             ));
@@ -220,7 +221,7 @@ impl<'a> Conductor<'a> {
                     // A node answers before it has caught up. If it never catches up, the steady-state check fails.
                     let _ = tokio::time::timeout(deadline, until_serving(&client)).await;
                     // If this fails, the mark ends by itself.
-                    let _ = client.announce_drill(announced_end).await;
+                    let _ = client.admin().announce_drill(announced_end).await;
                 }
                 Repair {
                     node,

@@ -47,7 +47,7 @@ pub(super) struct Node {
 impl Node {
     /// Returns the state of each member, as this node sees it.
     pub async fn peers(&self) -> holdfast_client::Result<Vec<Peer>> {
-        Ok(self.client.peers(address(&self.entry)).await?.peers)
+        Ok(self.client.admin().peers(address(&self.entry)).await?.peers)
     }
 }
 
@@ -155,7 +155,7 @@ impl Fleet {
         let (mut nodes, mut clusters) = (BTreeMap::new(), BTreeSet::new());
         for entry in &entries {
             let client = client([entry])?;
-            let header = client.status(address(entry)).await;
+            let header = client.admin().status(address(entry)).await;
             let header = header
                 .map_err(|error| no_answer(entry.id, &error))?
                 .header
@@ -163,7 +163,7 @@ impl Fleet {
             clusters.insert(header.cluster_id);
             let (entry, member) = (entry.clone(), header.member_id);
             // The list of members needs a quorum. Without one, the check of steadiness refuses the drill.
-            let members = client.members().await.unwrap_or_default();
+            let members = client.admin().members().await.unwrap_or_default();
             let name = members
                 .into_iter()
                 .find(|it| it.id == member)

@@ -17,6 +17,7 @@ use crate::{history::NodeId, terminal};
 pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<Keyspace>> {
     let mut all = fleet
         .client
+        .admin()
         .keyspaces()
         .await
         .context("the cluster is not steady")?;
@@ -40,8 +41,10 @@ pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
         DiskFull, KeyspaceAtRisk, KeyspaceDown, LinkDown, NodeDown, NodeStaysOut, ReplicaDiffers,
         Unknown,
     };
-    let (overview, activity) =
-        tokio::join!(fleet.client.placement_overview(), fleet.client.activity());
+    let (overview, activity) = tokio::join!(
+        fleet.client.admin().placement_overview(),
+        fleet.client.admin().activity()
+    );
     let overview = overview.map_err(|error| error.to_string());
     let activity = activity.map_err(|error| error.to_string());
     let findings = judge(Facts {
@@ -66,7 +69,7 @@ pub(super) async fn unsteady(fleet: &Fleet) -> Option<String> {
 
 /// Fails if any error budget is spent. All keyspaces count, because a fault affects every keyspace on its nodes.
 pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
-    let budgets = fleet.client.budgets().await?.budgets;
+    let budgets = fleet.client.admin().budgets().await?.budgets;
     if let Some(spent) = budgets.iter().find(|it| it.is_spent) {
         bail!(
             "the {} budget of keyspace {} is spent (see `holdfastctl slo`); to drill anyway, add --ignore-budget",
@@ -114,7 +117,12 @@ pub(super) async fn targets(
 ) -> anyhow::Result<BTreeSet<NodeId>> {
     let mut leader = None;
     if let Some(name) = &fault.leader_of {
-        let overview = fleet.working(broken).client.placement_overview().await?;
+        let overview = fleet
+            .working(broken)
+            .client
+            .admin()
+            .placement_overview()
+            .await?;
         let keyspace = overview.keyspaces.iter().find(|it| it.name == *name);
         leader = Some(
             keyspace
@@ -168,7 +176,12 @@ pub(super) async fn check_radius(
         return Ok(());
     }
     let lost = broken.iter().map(|id| fleet.nodes[id].member.to_string());
-    let outlook = fleet.working(broken).client.what_if(lost.collect()).await?;
+    let outlook = fleet
+        .working(broken)
+        .client
+        .admin()
+        .what_if(lost.collect())
+        .await?;
     if let Some(stopped) = outlook.keyspaces.iter().find(|it| it.leader_then == 0) {
         bail!(
             "without {shown}, keyspace {} has no quorum; to allow that, set blast_radius.may_lose_quorum",

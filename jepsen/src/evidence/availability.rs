@@ -26,11 +26,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    errors::{ErrorReport, errors},
+use super::errors::{ErrorReport, errors};
+use crate::{
+    history::{History, Kind, NodeId, Phase},
     span::{Span, is_write, name},
 };
-use crate::history::{History, Kind, NodeId, Phase};
 
 /// For this long after a fault is healed, a gap in writes is still attributed to it. The period ends earlier if another
 /// fault begins or the load ends.
@@ -135,7 +135,7 @@ pub struct Availability {
 impl Availability {
     /// Computes availability from a history. `nodes` is the size of the cluster.
     pub fn of(history: &History, nodes: usize) -> Self {
-        let spans = super::span::spans(history);
+        let spans = crate::span::spans(history);
         let load: Vec<&Span<'_>> = spans.iter().filter(|span| span.is_load()).collect();
         let start = load.first().map_or(0, |span| span.invoked_at);
         let end = load

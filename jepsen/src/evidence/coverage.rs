@@ -3,8 +3,8 @@
 //! Failed and unanswered operations count, because a correct cluster without a quorum answers none.
 //! The limits are low, so that a slow machine still meets them.
 
-use super::{availability::FaultReport, span::spans};
-use crate::history::History;
+use super::availability::FaultReport;
+use crate::{history::History, span::spans};
 
 /// Minimum number of operations that must overlap a fault. A run with more faults than this needs one per fault.
 const OPERATIONS_MIN: usize = 10;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::span::Span;
-use crate::history::Kind;
+use crate::{history::Kind, span::Span};
 
 /// Maximum length of an error kind, in characters.
 const LETTERS_MAX: usize = 100;
@@ -76,8 +75,8 @@ fn kind(error: &str) -> String {
 mod tests {
     use super::*;
     use crate::{
-        evidence::span::spans,
         history::{ClientEvent, Event, History, Op, What},
+        span::spans,
         workload::store::REFUSALS,
     };
 

@@ -24,12 +24,12 @@ use super::{
     availability::{Availability, FaultReport, quantile},
     leadership::GroupLeadership,
     run::Run,
-    span::{Span, name, spans},
 };
 use crate::{
     checker::{Anomaly, Finding},
     history::{History, Kind, NodeId},
     nemesis::radius::{causes_hand_over, may_depose, taken_by_name},
+    span::{Span, name, spans},
 };
 
 const NAME: &str = "expected";

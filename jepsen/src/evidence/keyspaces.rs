@@ -93,7 +93,7 @@ impl KeyspaceReport {
         availability: &Availability,
         loss: &Loss,
     ) -> Self {
-        let spans = super::span::spans(history);
+        let spans = crate::span::spans(history);
         let load = spans.iter().filter(|span| span.is_load());
         let ok = load.clone().filter(|span| span.kind() == Kind::Ok);
         let mut latencies: Vec<u64> = ok.filter_map(|span| span.latency()).collect();

@@ -11,12 +11,12 @@ use std::{
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::{Condvar, Mutex};
 
-use super::span::node_words;
 use crate::{
     history::{
         FaultEvent, Phase,
         jsonl::{Counts, Recorder},
     },
+    span::node_words,
     terminal,
 };
 

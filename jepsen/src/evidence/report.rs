@@ -16,12 +16,12 @@ use super::{
     availability::FaultReport,
     page::{at, badge, clock, count, duration, duration_or_dash, page, verdict_word},
     program::ProgramRun,
-    span::{Span, node_words, spans},
     story,
 };
 use crate::{
     checker::{Anomaly, Finding, Verdict, backup},
     history::History,
+    span::{Span, node_words, spans},
 };
 
 /// Number of characters of an anomaly's explanation that are visible before it is expanded.

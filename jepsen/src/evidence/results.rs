@@ -12,12 +12,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use super::run::Run;
 use super::{
     availability::{Availability, FaultReport},
     keyspaces::{KeyspaceReport, Measured},
     page::count,
-    span::{asked, is_write},
 };
 use crate::{
     checker::{
@@ -27,7 +25,10 @@ use crate::{
         loss::{Certainty, Loss},
     },
     history::{History, KeyspaceId, Kind, NodeId, What, keyspace_name},
+    span::{asked, is_write},
 };
+
+pub use super::run::Run;
 
 /// Version of the format of `results.json`.
 pub const FORMAT: u32 = 1;

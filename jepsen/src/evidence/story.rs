@@ -4,11 +4,11 @@ use super::{
     Results,
     availability::FaultReport,
     page::{at, clock, count, duration},
-    span::node_words,
 };
 use crate::{
     checker::{Anomaly, Finding, Verdict, loss::Certainty},
     history::History,
+    span::node_words,
 };
 
 /// Maximum number of events that the sentence cites as proof.

@@ -23,11 +23,11 @@ use tokio::{
 use super::{
     BlastRadius, Fault, Observer,
     claims::{Claims, give_back},
-    target::Target,
 };
 use crate::{
     checker::healing::HealingLog,
     cluster::{Cluster, FaultError, Link, LinkFault},
+    fault::target::Target,
     history::NodeId,
 };
 

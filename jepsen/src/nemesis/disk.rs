@@ -9,10 +9,10 @@ use super::{
     ActiveFaults, Fault,
     injected::{Healing, Injected, named},
     rejoin::{Damaged, Fate},
-    target::Target,
 };
 use crate::{
     cluster::{ClockFault, FaultError, SyncFault, damage},
+    fault::target::Target,
     history::NodeId,
 };
 

@@ -14,10 +14,10 @@ use super::{
     injected::{Healing, Injected},
     member_list::Roster,
     observe::OPERATOR_WAITS,
-    target::Target,
 };
 use crate::{
     cluster::{FaultError, damage},
+    fault::target::Target,
     history::NodeId,
 };
 

@@ -10,12 +10,11 @@ use rand::{
 
 use super::{
     ActiveFaults, Fault,
-    fault::PACKET_BYTES_MAX,
     injected::{Healing, Injected, named},
-    target::Target,
 };
 use crate::{
     cluster::{CUT, End, FaultError, Link, LinkFault, RESET},
+    fault::{PACKET_BYTES_MAX, target::Target},
     history::NodeId,
 };
 

@@ -124,7 +124,7 @@ impl Observer {
     /// Returns the leader and its term, according to the nodes with the highest term.
     pub async fn leadership(&self) -> Option<(NodeId, u64)> {
         let asked = self.nodes.iter().map(async |node| {
-            let status = self.client.status(&node.direct).await.ok()?;
+            let status = self.client.admin().status(&node.direct).await.ok()?;
             Some(LeaderReport {
                 node: node.id,
                 member: status.header.map_or(0, |header| header.member_id),
@@ -147,7 +147,7 @@ impl Observer {
     /// Returns the leader and the highest reported term of each keyspace. Empty for etcd.
     pub async fn leaders_of_groups(&self) -> BTreeMap<String, (Option<NodeId>, u64)> {
         let asked = self.nodes.iter().map(async |node| {
-            let told = self.client.groups(&node.direct).await.ok()?;
+            let told = self.client.admin().groups(&node.direct).await.ok()?;
             self.learn(told.node_id, node.id);
             Some((node.id, told))
         });
@@ -174,7 +174,10 @@ impl Observer {
         let Ok(client) = alone(address, within) else {
             return false;
         };
-        matches!(timeout(within, client.status(address)).await, Ok(Ok(_)))
+        matches!(
+            timeout(within, client.admin().status(address)).await,
+            Ok(Ok(_))
+        )
     }
 
     /// Returns whether `address` answers a linearizable read within the timeout.
@@ -207,14 +210,14 @@ impl Observer {
     /// Returns the reason if a node reports that it neither votes nor serves ("stays out"). Always `None` for etcd.
     pub async fn stays_out(&self, node: NodeId) -> Option<String> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
-        let groups = self.client.groups(&node.direct).await.ok()?;
+        let groups = self.client.admin().groups(&node.direct).await.ok()?;
         Some(groups.stays_out_because).filter(|why| !why.is_empty())
     }
 
     /// Returns the reason if a node reports that one of its keyspaces has stopped. `None` for etcd.
     pub async fn stopped(&self, node: NodeId) -> Option<String> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
-        let groups = self.client.groups(&node.direct).await.ok()?.groups;
+        let groups = self.client.admin().groups(&node.direct).await.ok()?.groups;
         let reasons = groups.into_iter().map(|group| group.stopped_because);
         reasons.into_iter().find(|why| !why.is_empty())
     }
@@ -222,7 +225,7 @@ impl Observer {
     /// Returns how many snapshots a node has installed since it started, in all keyspaces. `None` for etcd.
     pub(super) async fn snapshots_installed(&self, node: NodeId) -> Option<u64> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
-        let groups = self.client.groups(&node.direct).await.ok()?.groups;
+        let groups = self.client.admin().groups(&node.direct).await.ok()?.groups;
         Some(groups.iter().map(|group| group.snapshots_installed).sum())
     }
 
@@ -256,20 +259,24 @@ impl Observer {
         if !self.keyspaces.is_empty() {
             let asked = self.asked(&client).map_err(|e| e.to_string())?;
             let one = asked.choose(rng).expect("there is a keyspace");
-            let leader = one.transfer_leader(0).await.map_err(|e| e.to_string())?;
+            let leader = one
+                .admin()
+                .transfer_leader(0)
+                .await
+                .map_err(|e| e.to_string())?;
             return Ok(self.nodes_of(&[leader]).await.pop().unwrap_or(leader));
         }
         let to = if client.server_kind() == ServerKind::Etcd {
             let leader = self.leader().await;
             let other = self.nodes.iter().find(|node| Some(node.id) != leader);
             let other = other.ok_or("there is no other node")?;
-            let status = self.client.status(&other.direct).await;
+            let status = self.client.admin().status(&other.direct).await;
             let status = status.map_err(|e| e.to_string())?;
             status.header.map_or(0, |header| header.member_id)
         } else {
             0
         };
-        let leader = client.transfer_leader(to).await;
+        let leader = client.admin().transfer_leader(to).await;
         let leader = leader.map_err(|e| e.to_string())?;
         let node = self.leader().await.or(self.node_of(leader));
         Ok(node.unwrap_or(leader))
@@ -332,7 +339,7 @@ impl Observer {
                 error: None,
             };
             // Revision 0 asks for the hash at the node's latest revision.
-            match client.hash_kv(&node.direct, 0).await {
+            match client.admin().hash_kv(&node.direct, 0).await {
                 Ok(answer) => {
                     state.revision = answer.header.map_or(0, |header| header.revision);
                     state.hash = answer.hash;

@@ -22,7 +22,11 @@ pub(super) async fn move_home(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let (client, name) = one_keyspace(active, rng)?;
-    let (now, _) = client.describe_keyspace(&name).await.map_err(refused)?;
+    let (now, _) = client
+        .admin()
+        .describe_keyspace(&name)
+        .await
+        .map_err(refused)?;
     let home = now.settings.unwrap_or_default().home;
     let mut others = zones(active.cluster().nodes());
     others.retain(|zone| *zone != home);
@@ -33,7 +37,10 @@ pub(super) async fn move_home(
         home: (*new).to_owned(),
         ..Default::default()
     };
-    let altered = client.alter_keyspace(&name, settings, &["home"]).await;
+    let altered = client
+        .admin()
+        .alter_keyspace(&name, settings, &["home"])
+        .await;
     altered.map_err(refused)?;
     let detail = format!("keyspace {name} has the new home zone {new}, instead of {home}");
     Ok(Injected::new(Vec::new(), detail, Healing::None))
@@ -45,7 +52,11 @@ pub(super) async fn change_voters(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let (client, name) = one_keyspace(active, rng)?;
-    let (now, _) = client.describe_keyspace(&name).await.map_err(refused)?;
+    let (now, _) = client
+        .admin()
+        .describe_keyspace(&name)
+        .await
+        .map_err(refused)?;
     let [few, many] = FEW_AND_MANY;
     let replicas = if now.voters.len() > few as usize {
         few
@@ -63,7 +74,10 @@ pub(super) async fn change_voters(
         replicas,
         ..Default::default()
     };
-    let altered = client.alter_keyspace(&name, settings, &["replicas"]).await;
+    let altered = client
+        .admin()
+        .alter_keyspace(&name, settings, &["replicas"])
+        .await;
     altered.map_err(refused)?;
     let detail = format!(
         "keyspace {name} is to have {replicas} voters; it had nodes {:?}",

@@ -10,14 +10,13 @@ use rand::{
 
 use super::{
     ActiveFaults,
-    fault::{LAGS, LEADERLESS},
     injected::{Healing, Injected, named},
     network,
     observe::OPERATOR_WAITS,
-    target::Target,
 };
 use crate::{
     cluster::{FaultError, SyncFault},
+    fault::{LAGS, LEADERLESS, target::Target},
     history::NodeId,
 };
 
@@ -333,7 +332,7 @@ pub(super) async fn defrag(
         .iter()
         .filter(|node| nodes.contains(&node.id))
     {
-        let answer = client.defragment(&node.direct).await;
+        let answer = client.admin().defragment(&node.direct).await;
         answer.map_err(|error| FaultError::Skipped(format!("not defragmented: {error}")))?;
     }
     let detail = format!("{} defragmented", named(&nodes));

@@ -7,12 +7,11 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr, time::Duration};
 
-use super::{
-    fault::{Fault, LEADERLESS},
-    names,
-    target::Target,
+use crate::{
+    cluster::End,
+    fault::{Fault, LEADERLESS, names, target::Target},
+    history::NodeId,
 };
-use crate::{cluster::End, history::NodeId};
 
 /// The most nodes that faults may make unavailable at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,10 +16,10 @@ use super::{
     ActiveFaults, Fault,
     injected::{Healing, Injected, named},
     installs::Installs,
-    target::Target,
 };
 use crate::{
     cluster::{FaultError, SyncFault},
+    fault::target::Target,
     history::NodeId,
 };
 

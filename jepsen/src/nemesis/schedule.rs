@@ -24,10 +24,11 @@ use super::{
     effect::Held,
     injected::{Healing, Injected, named},
     injection::inject,
-    names, process, scarcity,
+    process, scarcity,
 };
 use crate::{
     cluster::{ClockFault, FaultError, SyncFault},
+    fault::names,
     history::{FaultEvent, NodeId, Phase, What, jsonl::Recorder},
 };
 

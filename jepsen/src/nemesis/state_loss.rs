@@ -22,10 +22,10 @@ use super::{
     disk::spare_one,
     injected::{Healing, Injected},
     rejoin::{Damaged, Fate, stays_out},
-    target::Target,
 };
 use crate::{
     cluster::{FaultError, damage},
+    fault::target::Target,
     history::NodeId,
 };
 

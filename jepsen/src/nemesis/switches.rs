@@ -51,7 +51,7 @@ async fn flip_one(active: &ActiveFaults, rng: &mut StdRng) -> anyhow::Result<Str
     let nodes = active.cluster().nodes();
     let nodes = Vec::from_iter(nodes.iter().filter(|node| working.contains(&node.id)));
     let node = nodes.choose(rng).context("no node works")?;
-    let switches = client.switches(&node.direct).await?;
+    let switches = client.admin().switches(&node.direct).await?;
     let switch = switches.choose(rng).context("no switch exists")?;
     let zone = rng.random_bool(0.7).then(|| node.zone.clone());
     let request = SetSwitchRequest {
@@ -59,7 +59,7 @@ async fn flip_one(active: &ActiveFaults, rng: &mut StdRng) -> anyhow::Result<Str
         zone: zone.clone().unwrap_or_default(),
         is_off: !switch.is_off,
     };
-    client.set_switch(request).await?;
+    client.admin().set_switch(request).await?;
     let state = if switch.is_off { "on" } else { "off" };
     let scope = zone.as_deref().unwrap_or("all zones");
     Ok(format!("{} {state} in {scope}", switch.mechanism))

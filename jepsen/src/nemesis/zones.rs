@@ -12,10 +12,10 @@ use super::{
     ActiveFaults,
     injected::{Healing, Injected, named},
     network,
-    target::Target,
 };
 use crate::{
     cluster::{CUT, FaultError, Link, LinkFault, Node},
+    fault::target::Target,
     history::NodeId,
 };
 

@@ -44,7 +44,7 @@ pub(super) async fn begin(
     let settings = KeyspaceSettings::default();
     let operator = operator(cluster.nodes())?;
     tokio::try_join!(
-        operator.create_keyspace(BYSTANDER, settings),
+        operator.admin().create_keyspace(BYSTANDER, settings),
         memory::prepare(&operator)
     )?;
     let members = cluster

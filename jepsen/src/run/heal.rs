@@ -15,8 +15,8 @@ use std::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    cluster::{existing::Command, netns, process::Identity},
-    journal::{self, JOURNAL, Journal, Open, Remedy},
+    cluster::{existing::Command, netns},
+    journal::{self, Identity, JOURNAL, Journal, Open, Remedy},
 };
 
 /// How many directory levels are searched for journals. A suite has one level for scenarios and one for seeds.
@@ -182,7 +182,7 @@ async fn answers(direct: &str) -> bool {
         .connect_lazy();
     let Ok(client) = client else { return false };
     matches!(
-        timeout(ANSWERS_WITHIN, client.status(direct)).await,
+        timeout(ANSWERS_WITHIN, client.admin().status(direct)).await,
         Ok(Ok(_))
     )
 }

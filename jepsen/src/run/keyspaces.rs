@@ -66,7 +66,7 @@ pub(super) async fn make(
             },
             ..shared.clone()
         };
-        if let Err(error) = operator.create_keyspace(name, settings).await {
+        if let Err(error) = operator.admin().create_keyspace(name, settings).await {
             // Drop only the keyspaces created so far. The one that failed may already exist and belong to another user.
             let dropped = drop_all(&keyspaces[..made], nodes).await;
             let mut left = dropped.map_or_else(
@@ -75,7 +75,7 @@ pub(super) async fn make(
             );
             // The keyspace may have been created. A drop without force is safe: it removes only an unused keyspace.
             if error.effect() == Effect::Unknown
-                && let Err(e) = operator.drop_keyspace(name, name, false).await
+                && let Err(e) = operator.admin().drop_keyspace(name, name, false).await
             {
                 left +=
                     &format!("; {name} may have been created; if it exists, drop it by hand: {e}");
@@ -124,7 +124,11 @@ pub(super) async fn are_named_by_host(
     };
     let operator = operator(nodes)?;
     let setup = |error: Error| RunError::Setup(format!("keyspace {name}: {error}"));
-    let (described, _) = operator.describe_keyspace(name).await.map_err(setup)?;
+    let (described, _) = operator
+        .admin()
+        .describe_keyspace(name)
+        .await
+        .map_err(setup)?;
     let marked = operator.keyspace(name)?.put(MARK, name.clone()).await;
     marked.map_err(setup)?;
     let host = format!("{name}.{DOMAIN}");
@@ -195,7 +199,7 @@ pub(super) async fn with_voters(
         return keyspaces.iter().map(unknown).collect();
     };
     let asked = keyspaces.iter().map(async |keyspace| {
-        match operator.describe_keyspace(&keyspace.name).await {
+        match operator.admin().describe_keyspace(&keyspace.name).await {
             Ok((now, _)) => Keyspace {
                 voters_before: keyspace.voters.clone(),
                 voters: observer.nodes_of(&now.voters).await,
@@ -258,7 +262,7 @@ pub(super) async fn drop_all(keyspaces: &[Keyspace], nodes: &[Node]) -> Result<(
     }
     let operator = operator(nodes)?;
     for Keyspace { name, .. } in keyspaces {
-        operator.drop_keyspace(name, name, true).await?;
+        operator.admin().drop_keyspace(name, name, true).await?;
     }
     Ok(())
 }

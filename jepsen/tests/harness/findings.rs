@@ -12,12 +12,11 @@ use holdfast_jepsen::{
         local::{LocalCluster, LocalOptions},
         target::Target,
     },
+    fault::{names::FAULTS, target::Target as Nodes},
     history::{Phase, What, jsonl::Recorder, keyspace_name},
     nemesis::{
         ActiveFaults, Fault, Nemesis, Observer, Plan,
-        names::FAULTS,
         schedule::{Shared, run_nemesis},
-        target::Target as Nodes,
     },
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};

@@ -66,6 +66,14 @@ const MOVED_TARGETS: &[(&str, &[&str])] = &[
             "holdfast_wal",
         ],
     ),
+    ("holdfast_api::access", &["holdfast_api_requests::caller"]),
+    ("holdfast_api::admin", &["holdfast_api_admin"]),
+    ("holdfast_api::etcd", &["holdfast_api_etcd"]),
+    (
+        "holdfast_api::first_restore",
+        &["holdfast_api_admin::first_restore"],
+    ),
+    ("holdfast_api::forward", &["holdfast_api_requests::forward"]),
     (
         "holdfast_keyspace",
         &["holdfast_archiver", "holdfast_controller"],

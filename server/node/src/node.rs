@@ -7,22 +7,20 @@
 //! ```
 //!
 //! The servers listen before the groups run, because peers need an answer to their introductions. Clients wait until the
-//! node can answer ([`client_port`]). At shutdown, each part stops before the parts that it depends on. Clients are
-//! served until another node leads, and groups stop before their storage does.
+//! node can answer ([`client_port`]).
 
-use std::{
-    collections::BTreeMap,
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Instant};
 
 use futures_util::future::BoxFuture;
 use holdfast_access::Tokens;
+use holdfast_api::{
+    Access, AccessError, FirstRestore, Forwarder, LargeReads, MetricsPort, PortState, Replicas,
+    ServiceContext, WatchBudget, own_cluster, serve_clients, serve_forwarded,
+};
 use holdfast_archiver::{BackupError, Backups, Recipients};
 use holdfast_config::Config;
 use holdfast_consensus::{
-    group::{Failover, Group, HandOverError, MemberVersions},
+    group::{Failover, MemberVersions},
     raft::{GroupId, VersionCache},
 };
 use holdfast_controller::{
@@ -44,11 +42,8 @@ use holdfast_wal::Log;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
 
-use crate::{descriptors, limits, stop::Step};
-use holdfast_api::{
-    Access, AccessError, FirstRestore, Forwarder, LargeReads, MetricsPort, PortState,
-    ServiceContext, WatchBudget, serve_clients, serve_forwarded,
-};
+use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
+use crate::{descriptors, limits};
 
 mod admission;
 mod announce;
@@ -72,6 +67,7 @@ mod quota;
 mod recorded_tls;
 mod refusals;
 mod renaming;
+mod shutdown;
 mod stale_rights;
 mod standing;
 mod starting;
@@ -81,7 +77,6 @@ mod stopping;
 mod surroundings;
 
 pub use self::error::{NodeFailure, StartError};
-use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
 pub use self::{forcing::ForceMarker, stopped::StoppedNode};
 
 /// A running node.
@@ -256,8 +251,25 @@ impl Node {
             data_dir: data.path().to_owned(),
         };
         let memory = config.memory();
+        let (config, access) = (Arc::new(config), Arc::new(access));
+        let reads = Arc::new(LargeReads::new(&memory));
+        let replicas = Arc::new(Replicas {
+            config: config.clone(),
+            keyspaces: keyspaces.clone(),
+            registry: registry.clone(),
+            standing: standing.clone(),
+            reporter: detector.reporter(),
+        });
+        let forwarder = Forwarder::new(
+            transport.clone(),
+            replicas.clone(),
+            access.clone(),
+            reads.clone(),
+            integrity.clone(),
+        );
         let context = Arc::new(ServiceContext {
             integrity,
+            replicas,
             monitor: Arc::new(Monitor::new(sources, Traces::new(&config)?)),
             access,
             config,
@@ -267,20 +279,21 @@ impl Node {
             port: Arc::new(PortState::new(standing.subscribe())),
             standing,
             stopping: watch::channel(false).0,
-            lifecycle: std::sync::OnceLock::new(),
+            lifecycle: Arc::default(),
             registry,
             placement,
             membership: gossip.membership.clone(),
             gossip: gossip.clone(),
             started,
-            reads: Arc::new(LargeReads::new(&memory)),
+            reads,
             metrics: Default::default(),
-            forwarder: Forwarder::new(transport.clone(), &memory),
-            watches: WatchBudget::new(&memory),
+            forwarder: Arc::new(forwarder),
+            watches: Arc::new(WatchBudget::new(&memory)),
             backups,
             tls: tls.clone(),
         });
-        let first_restore = FirstRestore::hold_clients(of_etcd.or(first_restore), context.clone());
+        let first_restore =
+            FirstRestore::hold_clients(of_etcd.or(first_restore), own_cluster(&context));
         // Count `system`, and `default`, which is not yet assigned at the first start.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
@@ -386,72 +399,6 @@ impl Node {
             Err(_) => unreachable!("the sender lives in `self`"),
         }
     }
-
-    /// Shuts the node down gracefully: hands over leaderships, answers requests in flight, and flushes the state.
-    /// Reports each step to `step` before it begins.
-    pub fn shutdown(self, step: &watch::Sender<Step>) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            step.send_replace(Step::HandOver);
-            self.joining.abort();
-            self.watching.abort();
-            let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
-            let deadline = Instant::now() + handover;
-            let groups = self.context.keyspaces.all();
-            futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
-            step.send_replace(Step::DrainClients);
-            self.failing_over.abort();
-            self.context.port.close();
-            self.context.stopping.send_replace(true);
-            let drained_by = Instant::now() + limits::DRAIN_MAX;
-            self.clients.stop(limits::DRAIN_MAX).await;
-            client_port::until_answered(&groups, drained_by).await;
-            step.send_replace(Step::StopGroups);
-            self.context.access.save_tokens().await;
-            // Wait for a running change of the groups, and prevent further changes.
-            *self.inner.owned.lock().await = None;
-            self.inner.starts.until_all_ended().await;
-            let groups = self.context.keyspaces.take_all();
-            // Peers could forward writes until now, so wait for the answers to those too.
-            client_port::until_answered(&groups, drained_by).await;
-            for group in groups {
-                group.raft().shutdown().await;
-            }
-            self.beating.abort();
-            self.inner.stall_monitor.stop_heartbeat();
-            tokio::task::block_in_place(|| self.detector.stop());
-            step.send_replace(Step::DrainPeers);
-            self.peers.stop(limits::PEER_DRAIN_MAX).await;
-            step.send_replace(Step::FlushState);
-            tokio::task::block_in_place(|| self.context.monitor.stop());
-            if let Some(audit) = &self.context.access.audit {
-                tokio::task::block_in_place(|| audit.flush());
-            }
-            if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_acked()) {
-                tracing::warn!(error = %e, "the acknowledged log positions of peers were not saved");
-            }
-            let states = std::mem::take(&mut *self.inner.states.lock());
-            // Flush concurrently, so that the groups share one batch.
-            let open = states.values().filter(|open| !open.store.is_closed());
-            let flushed = open.map(|open| open.store.flush_idle());
-            for flushed in futures_util::future::join_all(flushed).await {
-                if let Err(e) = flushed {
-                    tracing::warn!(error = %e, "the final checkpoint failed; the log still has all writes");
-                }
-            }
-            let database = self.inner.database.lock().clone();
-            if let Some(database) = database {
-                tokio::task::block_in_place(|| database.close());
-            }
-            step.send_replace(Step::CloseLog);
-            let log = self.inner.log.lock().take();
-            if let Some(log) = log {
-                // Blocking on the disk is harmless, because nothing else runs any more.
-                tokio::task::block_in_place(|| log.close());
-            }
-            step.send_replace(Step::Done);
-            tracing::info!("stopped");
-        })
-    }
 }
 
 /// Reports periodically to the stall monitor that the event loop is running.
@@ -460,16 +407,6 @@ async fn beat(stall_monitor: Arc<StallMonitor>) {
     loop {
         ticks.tick().await;
         stall_monitor.beats();
-    }
-}
-
-async fn leave(group: &Group, deadline: Instant) {
-    match group.elector().hand_over(None, deadline).await {
-        Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
-        Err(HandOverError::NotLeader(_)) => {}
-        // The only voter of a group cannot hand over.
-        Err(HandOverError::NoVoterReady(_)) if group.status().voters.len() == 1 => {}
-        Err(e) => tracing::warn!(group = group.id(), error = %e, "leadership not handed over"),
     }
 }
 

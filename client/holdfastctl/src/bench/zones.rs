@@ -74,7 +74,7 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
         .connect_timeout(global.timeout);
     let client = client.connect().await?;
     client.check_endpoints().await?;
-    let nodes = client.nodes().await?;
+    let nodes = client.admin().nodes().await?;
     let near = near(global, &nodes).await?;
     let distances = distances(&client, &nodes).await;
     let zones: BTreeSet<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
@@ -101,7 +101,7 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
         // Do not drop a keyspace whose creation was refused, because the name may belong to a user's keyspace.
         let is_refused = created.as_ref().is_err_and(|e| e.effect() == Effect::None);
         if !is_refused
-            && let Err(error) = client.drop_keyspace(name, name, true).await
+            && let Err(error) = client.admin().drop_keyspace(name, name, true).await
             && !matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))
         {
             warn(format_args!("keyspace {name} is left behind: {error}"));
@@ -184,7 +184,9 @@ async fn near(global: &Global, nodes: &[Node]) -> Result<BTreeMap<String, Vec<No
 
 /// Returns the round-trip times that the nodes measure to each other.
 async fn distances(client: &Client, nodes: &[Node]) -> Distances {
-    let asked = nodes.iter().map(|node| client.peers(&node.client_url));
+    let asked = nodes
+        .iter()
+        .map(|node| client.admin().peers(&node.client_url));
     let answers = join_all(asked).await;
     let of_node = answers.into_iter().flatten().flat_map(|answer| {
         let from = answer.node_id;
@@ -209,7 +211,7 @@ async fn create(client: &Client, name: &str, zone: &str) -> Result<Keyspace, Err
         owner: "holdfastctl bench zones".to_owned(),
         ..KeyspaceSettings::default()
     };
-    let created = client.create_keyspace(name, settings).await?;
+    let created = client.admin().create_keyspace(name, settings).await?;
     Ok(created.keyspace.unwrap_or_default())
 }
 
@@ -229,7 +231,7 @@ async fn wait_for_home(
     let led_at_home = async {
         loop {
             for node in &at_home {
-                let status = of_keyspace.status(&node.client_url).await;
+                let status = of_keyspace.admin().status(&node.client_url).await;
                 if status.is_ok_and(|status| status.leader == node.id) {
                     return node.id;
                 }

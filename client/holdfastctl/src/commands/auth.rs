@@ -207,27 +207,33 @@ impl AccessCommand {
 async fn auth(client: &Client, command: AuthCommand, screen: &mut Screen) -> Result<(), Failure> {
     match command {
         AuthCommand::Enable => {
-            if !client.user_list().await?.iter().any(|name| name == ROOT) {
+            if !client
+                .admin()
+                .user_list()
+                .await?
+                .iter()
+                .any(|name| name == ROOT)
+            {
                 let why = "the user root does not exist; add it with `holdfastctl user add root`";
                 return Err(Failure::Stopped(Code::Failed, why.to_owned()));
             }
-            client.user_grant_role(ROOT, ROOT).await?;
-            client.auth_enable().await?;
+            client.admin().user_grant_role(ROOT, ROOT).await?;
+            client.admin().auth_enable().await?;
             done(screen, "Authentication Enabled".to_owned())
         }
         AuthCommand::Disable => {
-            client.auth_disable().await?;
+            client.admin().auth_disable().await?;
             done(screen, "Authentication Disabled".to_owned())
         }
         AuthCommand::RotateSecret => {
-            client.auth_rotate_secret().await?;
+            client.admin().auth_rotate_secret().await?;
             done(
                 screen,
                 "Secret rotated. All tokens are now invalid".to_owned(),
             )
         }
         AuthCommand::Status => {
-            let status = client.auth_status().await?;
+            let status = client.admin().auth_status().await?;
             if screen.format == Format::Json {
                 return screen.json(
                     &json!({ "enabled": status.enabled, "authRevision": status.auth_revision }),
@@ -256,7 +262,7 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
             };
             let password = password.as_deref().map(not_empty).transpose()?;
             let password = password.map_or(Password::None, Password::Text);
-            client.user_add(name, password).await?;
+            client.admin().user_add(name, password).await?;
             if let Some(keyspace) = &default_keyspace {
                 default_keyspace::give_to_new(client, name, keyspace).await?;
             }
@@ -268,17 +274,20 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
             ..
         } => {
             let keyspace = default_keyspace.as_deref();
-            client.user_set_default_keyspace(&name, keyspace).await?;
+            client
+                .admin()
+                .user_set_default_keyspace(&name, keyspace)
+                .await?;
             default_keyspace::warn_if_unusable(client, &name).await;
             done(screen, format!("User {name} updated"))
         }
         UserCommand::Delete { name } => {
-            client.user_delete(&name).await?;
+            client.admin().user_delete(&name).await?;
             done(screen, format!("User {name} deleted"))
         }
         UserCommand::Get { name, detail } => {
-            let roles = client.user_get(&name).await?;
-            let keyspace = client.user_default_keyspace(&name).await?;
+            let roles = client.admin().user_get(&name).await?;
+            let keyspace = client.admin().user_default_keyspace(&name).await?;
             if screen.format == Format::Json {
                 return screen.json(&match keyspace {
                     Some(keyspace) => json!({ "roles": roles, "default_keyspace": keyspace }),
@@ -298,21 +307,22 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
             }
             Ok(())
         }
-        UserCommand::List => list(screen, "users", &client.user_list().await?),
+        UserCommand::List => list(screen, "users", &client.admin().user_list().await?),
         UserCommand::Passwd { name, input } => {
             let password = input.new_password(&name)?;
             client
+                .admin()
                 .user_change_password(&name, not_empty(&password)?)
                 .await?;
             done(screen, "Password updated".to_owned())
         }
         UserCommand::GrantRole { name, role } => {
-            client.user_grant_role(&name, &role).await?;
+            client.admin().user_grant_role(&name, &role).await?;
             default_keyspace::warn_if_unusable(client, &name).await;
             done(screen, format!("Role {role} is granted to user {name}"))
         }
         UserCommand::RevokeRole { name, role } => {
-            client.user_revoke_role(&name, &role).await?;
+            client.admin().user_revoke_role(&name, &role).await?;
             done(screen, format!("Role {role} is revoked from user {name}"))
         }
     }

@@ -89,7 +89,7 @@ pub async fn run(
 ) -> Result<Code, Failure> {
     let from = match args.from {
         Some(from) => Some(from),
-        None => client.backup_location().await?,
+        None => client.admin().backup_location().await?,
     };
     let from = from.ok_or_else(|| {
         let why = "the cluster has no backup.to, so it makes no backups";
@@ -102,7 +102,7 @@ pub async fn run(
     let location: Location = from.parse().map_err(failed)?;
     let identities = args.keys.read()?;
     let names = if args.all {
-        let keyspaces = client.activity().await?.keyspaces;
+        let keyspaces = client.admin().activity().await?.keyspaces;
         let backed_up = keyspaces.into_iter().filter(|it| it.kept_until_ms == 0);
         backed_up.map(|it| it.name).collect()
     } else {
@@ -144,7 +144,7 @@ pub async fn run(
 async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
-        for keyspace in client.activity().await?.keyspaces {
+        for keyspace in client.admin().activity().await?.keyspaces {
             let report = reports.iter_mut().find(|it| it.keyspace == keyspace.name);
             if let (Some(report), Some(state)) = (report, keyspace.state.and_then(|it| it.backup)) {
                 report.state = state;
@@ -174,7 +174,7 @@ async fn verify_catalog(
     if !all && verified().next().is_none() {
         return Ok(None);
     }
-    let catalogs = match client.archive_id().await {
+    let catalogs = match client.admin().archive_id().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(None),
         cluster => archive.catalogs(&cluster?),
     };
@@ -182,8 +182,8 @@ async fn verify_catalog(
     loop {
         let live = if all {
             Some(Catalog {
-                keyspaces: Catalog::entries(client.keyspaces().await?.iter()),
-                accounts: client.accounts().await?,
+                keyspaces: Catalog::entries(client.admin().keyspaces().await?.iter()),
+                accounts: client.admin().accounts().await?,
                 manifest: None,
             })
         } else {

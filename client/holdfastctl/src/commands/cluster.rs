@@ -13,7 +13,7 @@ use crate::{
 
 /// Returns the nodes by id. The map is empty if the server does not support the node list, as with etcd.
 pub async fn nodes(client: &Client) -> Result<BTreeMap<u64, Node>, Error> {
-    match client.nodes().await {
+    match client.admin().nodes().await {
         Ok(nodes) => Ok(nodes.into_iter().map(|node| (node.id, node)).collect()),
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(BTreeMap::new()),
         Err(error) => Err(error),
@@ -22,7 +22,7 @@ pub async fn nodes(client: &Client) -> Result<BTreeMap<u64, Node>, Error> {
 
 pub async fn members(client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
     let nodes = nodes(client).await?;
-    let members = client.members().await?;
+    let members = client.admin().members().await?;
     let zone = |id: u64| nodes.get(&id).map_or("", |node| &node.zone);
     let mut table = output::table(["id", "name", "zone", "peer", "client", "learner"]);
     let mut list = Vec::new();
@@ -61,7 +61,7 @@ pub async fn members(client: &Client, screen: &mut Screen) -> Result<Code, Failu
 /// Returns the leader's id as reported by the first node that answers, or 0.
 async fn current_leader(client: &Client) -> u64 {
     for endpoint in client.endpoints() {
-        if let Ok(status) = client.status(&endpoint.url).await {
+        if let Ok(status) = client.admin().status(&endpoint.url).await {
             return status.leader;
         }
     }
@@ -75,11 +75,11 @@ pub async fn move_leader(
 ) -> Result<Code, Failure> {
     if screen.like_etcdctl && screen.format != Format::Json {
         let old = current_leader(client).await;
-        let new = client.transfer_leader(args.node).await?;
+        let new = client.admin().transfer_leader(args.node).await?;
         screen.line(format!("Leadership transferred from {old:x} to {new:x}"))?;
         return Ok(Code::Ok);
     }
-    let leader = client.transfer_leader(args.node).await?;
+    let leader = client.admin().transfer_leader(args.node).await?;
     match screen.format {
         Format::Json => screen.json(&json!({ "leader": leader }))?,
         Format::Plain | Format::Table => screen.line(format!("leader: {}", id(leader)))?,

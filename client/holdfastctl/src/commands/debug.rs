@@ -44,14 +44,14 @@ pub async fn groups(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     let nodes: Vec<String> = {
-        let nodes = client.nodes().await?.into_iter();
+        let nodes = client.admin().nodes().await?.into_iter();
         nodes.map(|node| node.client_url).collect()
     };
     match command {
         DebugGroups::Create { count, prefix } => {
             let mut first = 0;
             for node in &nodes {
-                first = client.groups(node).await?.next_group_id.max(first);
+                first = client.admin().groups(node).await?.next_group_id.max(first);
             }
             let groups = (first..first + count).map(|id| NewGroup {
                 id,
@@ -60,7 +60,10 @@ pub async fn groups(
             });
             let groups: Vec<NewGroup> = groups.collect();
             for node in &nodes {
-                client.debug_create_groups(node, groups.clone()).await?;
+                client
+                    .admin()
+                    .debug_create_groups(node, groups.clone())
+                    .await?;
             }
             match screen.format {
                 Format::Json => {
@@ -76,15 +79,15 @@ pub async fn groups(
         }
         DebugGroups::Drop { ids } => {
             for node in &nodes {
-                let response = client.groups(node).await?.groups;
+                let response = client.admin().groups(node).await?.groups;
                 let here = |id: &u64| response.iter().any(|group| group.id == *id);
                 let here: Vec<u64> = ids.iter().copied().filter(here).collect();
-                client.debug_drop_groups(node, here).await?;
+                client.admin().debug_drop_groups(node, here).await?;
             }
         }
         DebugGroups::List => {
             for node in &nodes {
-                let response = client.groups(node).await?;
+                let response = client.admin().groups(node).await?;
                 for group in response.groups {
                     screen.line(format!(
                         "node {} group {} {} leader {} term {}",

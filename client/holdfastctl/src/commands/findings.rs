@@ -30,13 +30,13 @@ impl Reports {
     pub async fn fetch(client: &Client, endpoint: Option<&str>) -> Self {
         let client = client.with_timeout(TIMEOUT);
         let activity = async {
-            match OptionFuture::from(endpoint.map(|it| client.activity_at(it))).await {
-                Some(Err(error)) if is_unsupported(&error) => client.activity().await,
+            match OptionFuture::from(endpoint.map(|it| client.admin().activity_at(it))).await {
+                Some(Err(error)) if is_unsupported(&error) => client.admin().activity().await,
                 Some(answer) => answer,
-                None => client.activity().await,
+                None => client.admin().activity().await,
             }
         };
-        let (activity, budgets) = tokio::join!(activity, client.budgets());
+        let (activity, budgets) = tokio::join!(activity, client.admin().budgets());
         let activity = match activity {
             // A version without that call makes no backups either.
             Err(error) if is_unsupported(&error) => Ok(ActivityResponse::default()),
@@ -65,8 +65,10 @@ impl Reports {
 
 /// Returns all findings of a cluster.
 pub async fn fetch(client: &Client) -> Vec<Finding> {
-    let (overview, reports) =
-        tokio::join!(client.placement_overview(), Reports::fetch(client, None));
+    let (overview, reports) = tokio::join!(
+        client.admin().placement_overview(),
+        Reports::fetch(client, None)
+    );
     reports.judge(overview.as_ref(), &[])
 }
 

@@ -251,7 +251,7 @@ type Placed = BTreeMap<String, PlacedKeyspace>;
 
 /// Fetches the placement of all keyspaces. On failure, prints a warning and returns an empty map.
 async fn placed(client: &Client) -> Placed {
-    match client.placement_overview().await {
+    match client.admin().placement_overview().await {
         Ok(response) => {
             let keyspaces = response.keyspaces.into_iter();
             keyspaces.map(|k| (k.name.clone(), k)).collect()
@@ -273,7 +273,7 @@ pub async fn run(
             let (settings, _) = settings.given()?;
             let mut created = Vec::new();
             for name in &names {
-                let answer = match client.create_keyspace(name, settings.clone()).await {
+                let answer = match client.admin().create_keyspace(name, settings.clone()).await {
                     Ok(answer) => answer,
                     Err(error) => {
                         // Print the keyspaces that were created before the failure.
@@ -309,7 +309,7 @@ pub async fn run(
             show(&created, screen)?;
         }
         KeyspaceCommand::List { at_risk } => {
-            let (keyspaces, placed) = tokio::join!(client.keyspaces(), placed(client));
+            let (keyspaces, placed) = tokio::join!(client.admin().keyspaces(), placed(client));
             let mut keyspaces = keyspaces?;
             if at_risk {
                 keyspaces.retain(|k| placed.get(&k.name).is_none_or(|k| !k.risks.is_empty()));
@@ -317,7 +317,8 @@ pub async fn run(
             show_placed(&keyspaces, &placed, screen)?;
         }
         KeyspaceCommand::Describe { name } => {
-            let (described, placed) = tokio::join!(client.describe_keyspace(&name), placed(client));
+            let (described, placed) =
+                tokio::join!(client.admin().describe_keyspace(&name), placed(client));
             let (keyspace, replica) = described?;
             describe(&keyspace, &placed, replica.as_ref(), screen)?;
         }
@@ -329,6 +330,7 @@ pub async fn run(
                 ));
             }
             let altered = client
+                .admin()
                 .alter_keyspace(&name, settings.clone(), &fields)
                 .await?;
             if fields.contains(&"survive") || fields.contains(&"zones") {
@@ -346,7 +348,7 @@ pub async fn run(
             confirm,
             force,
         } => {
-            let not_heard_by = client.drop_keyspace(&name, &confirm, force).await?;
+            let not_heard_by = client.admin().drop_keyspace(&name, &confirm, force).await?;
             if !not_heard_by.is_empty() {
                 eprintln!(
                     "holdfastctl: nodes {not_heard_by:?} have not seen the drop yet, and may serve {name} until they do; \

@@ -61,10 +61,16 @@ pub async fn alarm(
     command: AlarmCommand,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let mut response = client.alarm(AlarmAction::Get, AlarmType::None, 0).await?;
+    let mut response = client
+        .admin()
+        .alarm(AlarmAction::Get, AlarmType::None, 0)
+        .await?;
     if let AlarmCommand::Disarm = command {
         for active in std::mem::take(&mut response.alarms) {
-            let cleared = client.alarm(AlarmAction::Deactivate, active.alarm(), active.member_id);
+            let cleared =
+                client
+                    .admin()
+                    .alarm(AlarmAction::Deactivate, active.alarm(), active.member_id);
             response.alarms.extend(cleared.await?.alarms);
         }
     }
@@ -99,7 +105,7 @@ impl Targets {
         if !self.cluster {
             return Ok((client, global.endpoints.clone()));
         }
-        let members = client.members().await?.into_iter();
+        let members = client.admin().members().await?.into_iter();
         Ok((
             client,
             members.flat_map(|member| member.client_ur_ls).collect(),
@@ -116,7 +122,7 @@ pub async fn defrag(
     let mut code = Code::Ok;
     // Defragment one node at a time, because an etcd node serves no requests meanwhile.
     for endpoint in endpoints {
-        match client.defragment(&endpoint).await {
+        match client.admin().defragment(&endpoint).await {
             Ok(_) => screen.line(format!("Finished defragmenting etcd member[{endpoint}]"))?,
             Err(error) => {
                 warn(format_args!("cannot defragment {endpoint}: {error}"));
@@ -194,7 +200,7 @@ const STATUS_HEAD: [&str; 10] = [
 ];
 
 async fn status(client: &Client, endpoint: &str) -> Result<Row, Error> {
-    let status = client.status(endpoint).await?;
+    let status = client.admin().status(endpoint).await?;
     let member_id = status.header.unwrap_or_default().member_id;
     let cells = vec![
         endpoint.to_owned(),
@@ -240,7 +246,7 @@ fn decimal_size(bytes: i64) -> String {
 }
 
 async fn hash(client: &Client, endpoint: &str, revision: i64) -> Result<Row, Error> {
-    let hash = client.hash_kv(endpoint, revision).await?;
+    let hash = client.admin().hash_kv(endpoint, revision).await?;
     let json = json!({
         "header": output::header(hash.header.as_ref()),
         "hash": hash.hash,
@@ -253,12 +259,16 @@ async fn hash(client: &Client, endpoint: &str, revision: i64) -> Result<Row, Err
 /// Checks the health of one endpoint. Returns how long the check took, and the problem if there is one.
 async fn check(client: &Client, endpoint: &str) -> (String, Option<String>) {
     let begun = Instant::now();
-    let read = client.check_health(endpoint).await;
+    let read = client.admin().check_health(endpoint).await;
     let took = format!("{:?}", begun.elapsed());
     if let Err(error) = read {
         return (took, Some(error.to_string()));
     }
-    let problem = match client.alarm(AlarmAction::Get, AlarmType::None, 0).await {
+    let problem = match client
+        .admin()
+        .alarm(AlarmAction::Get, AlarmType::None, 0)
+        .await
+    {
         Ok(response) => {
             let names = response
                 .alarms

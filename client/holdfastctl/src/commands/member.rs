@@ -69,15 +69,18 @@ pub async fn run(
             learner,
         } => return add(client, &name, urls.peer_urls, learner, screen).await,
         MemberCommand::Remove(MemberId { id }) => {
-            let answer = client.member_remove(id).await?;
+            let answer = client.admin().member_remove(id).await?;
             (id, "removed from", answer.header, answer.members)
         }
         MemberCommand::Update { member, urls } => {
-            let answer = client.member_update(member.id, urls.peer_urls).await?;
+            let answer = client
+                .admin()
+                .member_update(member.id, urls.peer_urls)
+                .await?;
             (member.id, "updated in", answer.header, answer.members)
         }
         MemberCommand::Promote(MemberId { id }) => {
-            let answer = client.member_promote(id).await?;
+            let answer = client.admin().member_promote(id).await?;
             (id, "promoted in", answer.header, answer.members)
         }
     };
@@ -101,7 +104,10 @@ async fn add(
     is_learner: bool,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let answer = client.member_add(peer_urls.clone(), is_learner).await?;
+    let answer = client
+        .admin()
+        .member_add(peer_urls.clone(), is_learner)
+        .await?;
     let added = answer.member.unwrap_or_default();
     if screen.format == Format::Json {
         let mut document = members_json(answer.header, &answer.members);
@@ -155,7 +161,7 @@ async fn list(client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
         "CLIENT ADDRS",
         "IS LEARNER",
     ];
-    let list = client.member_list().await?;
+    let list = client.admin().member_list().await?;
     let mut rows = list.members.iter().map(member_row);
     match screen.format {
         Format::Plain => rows.try_for_each(|row| screen.line(row.join(", ")))?,

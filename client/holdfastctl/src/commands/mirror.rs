@@ -347,7 +347,10 @@ async fn connect(
     target.check_endpoints().await?;
     // Two clusters that were founded with the same settings can have the same id, so compare the members too.
     let is_same_cluster = source.cluster_id() == target.cluster_id() && {
-        let (ours, theirs) = (source.members().await?, target.members().await?);
+        let (ours, theirs) = (
+            source.admin().members().await?,
+            target.admin().members().await?,
+        );
         ours.iter().any(|member| theirs.contains(member))
     };
     let is_etcd = |client: &Client| client.server_kind() == ServerKind::Etcd;

@@ -20,7 +20,7 @@ pub type Seen = Option<Result<PeersResponse, Error>>;
 
 /// Fetches one node's view of its peers.
 pub async fn ask(client: &Client, endpoint: &str) -> Seen {
-    match client.peers(endpoint).await {
+    match client.admin().peers(endpoint).await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => None,
         seen => Some(seen),
     }

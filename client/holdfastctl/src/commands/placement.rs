@@ -47,7 +47,7 @@ pub async fn run(
 ) -> Result<Code, Failure> {
     match command {
         PlacementCommand::Explain { name } => {
-            let explanation = client.explain_placement(&name).await?;
+            let explanation = client.admin().explain_placement(&name).await?;
             match screen.format {
                 Format::Json => screen.json(&explanation_json(&explanation))?,
                 Format::Table | Format::Plain => {
@@ -56,7 +56,7 @@ pub async fn run(
             }
         }
         PlacementCommand::History { name } => {
-            let records = client.placement_history(name.as_deref()).await?;
+            let records = client.admin().placement_history(name.as_deref()).await?;
             match screen.format {
                 Format::Json => screen.json(&records.iter().map(record_json).collect())?,
                 Format::Table | Format::Plain => screen.rows(&HEAD, records.iter().map(row))?,

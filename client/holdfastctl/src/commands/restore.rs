@@ -189,7 +189,15 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
 async fn open(global: &Global, args: &RestoreArgs) -> Result<(String, Archive), Failure> {
     let from = match &args.from {
         Some(from) => Some(from.clone()),
-        None => global.client().connect().await?.backup_location().await?,
+        None => {
+            global
+                .client()
+                .connect()
+                .await?
+                .admin()
+                .backup_location()
+                .await?
+        }
     };
     let from = from.ok_or_else(|| {
         Failure::usage("the cluster has no backup.to; say where the backups are with --from")

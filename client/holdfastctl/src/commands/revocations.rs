@@ -44,7 +44,7 @@ fn awaits_working_node(list: &ListMembersResponse) -> bool {
 pub async fn report(client: &Client) {
     let (client, until) = (client.with_timeout(WAIT_MAX), Instant::now() + WAIT_MAX);
     let why = loop {
-        match client.node_list().await {
+        match client.admin().node_list().await {
             Ok(list)
                 if (awaits_working_node(&list) || is_in_doubt(&list)) && Instant::now() < until =>
             {

@@ -66,7 +66,7 @@ impl Row {
 
 /// Fetches the placement of all keyspaces. Returns `None` if the server has no placement API, as with etcd.
 pub async fn overview(client: &Client) -> Option<Result<OverviewResponse, Error>> {
-    match client.placement_overview().await {
+    match client.admin().placement_overview().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => None,
         response => Some(response),
     }
@@ -232,7 +232,7 @@ async fn ask_all(
 ) -> Result<BTreeMap<u64, Row>, Failure> {
     let mut endpoints: Vec<String> = given.to_vec();
     if nodes.is_empty() {
-        let members = client.members().await?.into_iter();
+        let members = client.admin().members().await?.into_iter();
         endpoints.extend(members.flat_map(|m| m.client_ur_ls.into_iter().take(1)));
     } else {
         endpoints.extend(nodes.values().map(|node| node.client_url.clone()))
@@ -249,7 +249,7 @@ async fn ask_all(
             client.clone()
         };
         async move {
-            let status = client.status(&endpoint).await;
+            let status = client.admin().status(&endpoint).await;
             let seen = if status.is_ok() {
                 peers::ask(&client, &endpoint).await
             } else {
@@ -318,6 +318,9 @@ async fn add_hashes(client: &Client, rows: &mut BTreeMap<u64, Row>) {
         return;
     };
     for row in rows.values_mut().filter(|row| revision_of(row).is_some()) {
-        row.hash = Some((revision, client.hash_kv(&row.endpoint, revision).await));
+        row.hash = Some((
+            revision,
+            client.admin().hash_kv(&row.endpoint, revision).await,
+        ));
     }
 }

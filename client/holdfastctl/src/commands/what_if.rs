@@ -48,7 +48,7 @@ impl Fate {
 }
 
 pub async fn run(client: &Client, args: WhatIfArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let (nodes, response) = tokio::join!(nodes(client), client.what_if(args.lose.clone()));
+    let (nodes, response) = tokio::join!(nodes(client), client.admin().what_if(args.lose.clone()));
     let (nodes, response) = (nodes?, response?);
     let zones: BTreeMap<u64, &str> = nodes
         .iter()

@@ -43,7 +43,12 @@ pub async fn keyspaces(store: &Store, count: usize, window: Duration) -> Result<
     let mut times = Vec::new();
     for number in 0..count {
         let name = format!("idle-{number}");
-        let create = async { Ok(client.create_keyspace(&name, Default::default()).await?) };
+        let create = async {
+            Ok(client
+                .admin()
+                .create_keyspace(&name, Default::default())
+                .await?)
+        };
         times.push(milliseconds(create).await?);
         client.keyspace(&name)?.put("key", "value").await?;
     }

@@ -109,7 +109,11 @@ impl Store {
     pub async fn leader(&self) -> Result<u64> {
         until("a node leads", async || {
             for node in 1..=3 {
-                let status = self.client_of(node)?.status(self.endpoint(node)).await?;
+                let status = self
+                    .client_of(node)?
+                    .admin()
+                    .status(self.endpoint(node))
+                    .await?;
                 if status
                     .header
                     .is_some_and(|it| it.member_id == status.leader)
@@ -129,7 +133,7 @@ impl Store {
             let wanted = header.context("no header")?.revision;
             let own = self.client_of(node)?;
             own.get(key(0)).await?;
-            let header = own.status(self.endpoint(node)).await?.header;
+            let header = own.admin().status(self.endpoint(node)).await?.header;
             ensure!(header.context("no header")?.revision >= wanted, "it lags");
             Ok(())
         })
@@ -143,7 +147,7 @@ impl Store {
             return Ok(());
         }
         until("three members vote", async || {
-            let members = self.client.node_list().await?.members;
+            let members = self.client.admin().node_list().await?.members;
             let replicas = members
                 .iter()
                 .filter(|it| it.is_up)

@@ -11,8 +11,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 use super::{Faults, Nodes, Placement};
 use crate::{
+    fault::{Fault, names},
     history::{Event, FaultEvent, KeyspaceId, Phase, What},
-    nemesis::{fault::Fault, names},
 };
 
 /// What the harness has seen of the cluster.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::{
+    fault::{SetsBack, names},
     history::{FaultEvent, History, NodeId, Phase, What},
-    nemesis::{fault::SetsBack, names},
 };
 
 /// Returns which nodes may have an older state after a fault of this nemesis. In a recorded history, the name may also

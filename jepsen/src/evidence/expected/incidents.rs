@@ -2,8 +2,8 @@
 
 use crate::{
     checker::Anomaly,
-    evidence::span::{Span, is_write},
     history::Kind,
+    span::{Span, is_write},
 };
 
 /// The two times may differ by this much, or by a fifth of the clients' time if that is more.

@@ -11,11 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::leaves_a_majority;
 use crate::{
     checker::Anomaly,
-    evidence::{
-        availability::FaultReport,
-        span::{Span, is_write},
-    },
+    evidence::availability::FaultReport,
     history::{KeyspaceId, Kind},
+    span::{Span, is_write},
 };
 
 /// Returns a summary, and an anomaly for each fault during which a keyspace went longer than `bound_ms` without a write.

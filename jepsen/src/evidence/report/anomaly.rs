@@ -21,11 +21,9 @@ use maud::{Markup, html};
 use super::plots::shortened;
 use crate::{
     checker::{Anomaly, Edge},
-    evidence::{
-        page::{at, px},
-        span::{Span, answered, asked, drawn, kind_word},
-    },
+    evidence::page::{at, px},
     history::{FaultEvent, History, Kind, Op, What},
+    span::{Span, answered, asked, drawn, kind_word},
 };
 
 /// Maximum number of operations in one drawing.

@@ -9,9 +9,9 @@ use crate::{
         keyspaces::{Keyspace, KeyspaceReport},
         page::{count, duration, duration_or_dash},
         results::lost_words,
-        span::node_words,
     },
     history::keyspace_name,
+    span::node_words,
 };
 
 /// Returns the timeline's rows of leaders: one per keyspace of the run, or a single one for the default keyspace.

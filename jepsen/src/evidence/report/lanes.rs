@@ -3,10 +3,12 @@
 use maud::{Markup, html};
 
 use super::plots::{BOTTOM, LETTER, ROW, TimeAxis, WIDTH, fault_words, shortened};
-use crate::evidence::{
-    availability::FaultReport,
-    leadership::Leadership,
-    page::{at, px},
+use crate::{
+    evidence::{
+        availability::FaultReport,
+        leadership::Leadership,
+        page::{at, px},
+    },
     span::node_words,
 };
 

@@ -7,9 +7,11 @@ use std::{collections::HashSet, fmt::Write as _};
 
 use maud::{Markup, html};
 
-use crate::evidence::{
-    availability::{FaultReport, quantile},
-    page::{at, clock, count, duration, px},
+use crate::{
+    evidence::{
+        availability::{FaultReport, quantile},
+        page::{at, clock, count, duration, px},
+    },
     span::{Span, node_words},
 };
 

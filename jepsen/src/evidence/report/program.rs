@@ -3,10 +3,12 @@
 use maud::{Markup, html};
 
 use super::lanes::Mark;
-use crate::evidence::{
-    availability::FaultReport,
-    page::{at, count},
-    program::{OUTPUT_FILE, ProgramRun},
+use crate::{
+    evidence::{
+        availability::FaultReport,
+        page::{at, count},
+        program::{OUTPUT_FILE, ProgramRun},
+    },
     span::node_words,
 };
 

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     cluster::{CUT, damage},
+    fault::target::Target,
     history::NodeId,
     nemesis::{
         Fault,
@@ -23,7 +24,6 @@ use crate::{
         rejoin::Damaged,
         schedule::Shared,
         state_loss,
-        target::Target,
     },
 };
 

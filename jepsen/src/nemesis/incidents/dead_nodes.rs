@@ -6,13 +6,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::script::{BALLAST, Ended, Outcome, PLACED_WITHIN, Script, Step};
 use crate::{
+    fault::target::Target,
     history::{NodeId, keyspace_name},
     nemesis::{
         Fault,
         incident::DEAD_AFTER,
         injected::{Healing, Injected},
         member_list::SYSTEM,
-        target::Target,
     },
 };
 
@@ -88,9 +88,9 @@ pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
     let keep_moving = async {
         loop {
             let next = Instant::now() + MOVE_EVERY;
-            moves += u32::from(keyspaces[0].transfer_leader(0).await.is_ok());
+            moves += u32::from(keyspaces[0].admin().transfer_leader(0).await.is_ok());
             // A transfer may fail while the voters change. The next round tries again.
-            let _ = keyspaces[1].transfer_leader(0).await;
+            let _ = keyspaces[1].admin().transfer_leader(0).await;
             sleep_until(next).await;
         }
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::script::{Ended, Outcome, PLACED_WITHIN, Script};
-use crate::nemesis::{incident::DEAD_AFTER, target::Target};
+use crate::{fault::target::Target, nemesis::incident::DEAD_AFTER};
 
 /// Time limit for a wiped node to vote again: ten seconds, plus five to copy the workload's data.
 const VOTES_WITHIN: Duration = Duration::from_secs(15);

@@ -48,7 +48,7 @@ impl Monitor {
         loop {
             // Also ask nodes that are cut off, because they may lead a group in their partition.
             let asked = active.cluster().nodes().iter();
-            let groups = join_all(asked.map(|node| observer.client().groups(&node.direct)));
+            let groups = join_all(asked.map(|node| observer.client().admin().groups(&node.direct)));
             let nodes = active.working().await;
             turn += 1;
             let roster = async {

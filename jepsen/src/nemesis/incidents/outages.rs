@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     cluster::{CUT, RESET},
+    fault::target::Target,
     history::{NodeId, keyspace_name},
     nemesis::{
         Fault,
@@ -19,7 +20,6 @@ use crate::{
         injected::{Healing, Injected},
         join_and_remove::ask_to_remove,
         member_list::SYSTEM,
-        target::Target,
     },
 };
 
@@ -135,6 +135,7 @@ async fn reduce_replicas(script: &mut Script<'_>) -> Outcome {
         ..Default::default()
     };
     client
+        .admin()
         .alter_keyspace(&name, settings, &["replicas"])
         .await?;
     let altered = script.step(Fault::ChangeVoters, |_, _| async {

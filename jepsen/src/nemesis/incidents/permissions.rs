@@ -28,15 +28,17 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(0).await?;
     let root = script.client().keyspace(BALLAST)?;
-    root.user_add(GUEST, Password::Text(GUEST)).await?;
-    root.role_add(GUEST).await?;
-    root.user_grant_role(GUEST, GUEST).await?;
+    root.admin().user_add(GUEST, Password::Text(GUEST)).await?;
+    root.admin().role_add(GUEST).await?;
+    root.admin().user_grant_role(GUEST, GUEST).await?;
     let permission = Permission {
         perm_type: PermissionType::Readwrite.into(),
         key: OWN.into(),
         ..Permission::default()
     };
-    root.role_grant_permission(GUEST, permission).await?;
+    root.admin()
+        .role_grant_permission(GUEST, permission)
+        .await?;
     let mut watches = Vec::new();
     for node in script.active.cluster().nodes() {
         let guest = crate::tls::client()
@@ -80,7 +82,11 @@ async fn end_right_to_read(root: &Client) -> Outcome {
     };
     let deadline = Instant::now() + GRANTED_WITHIN;
     loop {
-        match root.role_grant_permission(GUEST, only_write.clone()).await {
+        match root
+            .admin()
+            .role_grant_permission(GUEST, only_write.clone())
+            .await
+        {
             Err(error) if error.is_retryable() && Instant::now() < deadline => {
                 sleep(RETRY_PAUSE).await;
             }

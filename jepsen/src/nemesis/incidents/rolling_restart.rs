@@ -16,11 +16,11 @@ use super::{
     script::{Ended, Outcome, Script},
 };
 use crate::{
+    fault::target::Target,
     history::NodeId,
     nemesis::{
         Fault,
         injected::{Healing, Injected},
-        target::Target,
     },
 };
 

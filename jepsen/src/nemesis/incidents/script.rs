@@ -15,6 +15,7 @@ use tokio::{
 use super::monitor::Monitor;
 use crate::{
     cluster::{FaultError, LinkFault, SyncFault, damage},
+    fault::target::Target,
     history::{NodeId, Phase},
     nemesis::{
         ActiveFaults, BlastRadius, Fault,
@@ -24,7 +25,6 @@ use crate::{
         rejoin::{Damaged, Fate},
         scarcity::HANGS_FOR,
         schedule::{Shared, heal},
-        target::Target,
     },
 };
 
@@ -306,7 +306,10 @@ impl<'a> Script<'a> {
     /// Creates the keyspace [`BALLAST`] with `mib` MiB of incompressible data.
     pub(super) async fn load_ballast(&self, mib: usize) -> Outcome {
         let client = self.client();
-        client.create_keyspace(BALLAST, Default::default()).await?;
+        client
+            .admin()
+            .create_keyspace(BALLAST, Default::default())
+            .await?;
         let ballast = client.keyspace(BALLAST)?;
         let mut rng = StdRng::seed_from_u64(self.shared.plan.seed);
         for key in 0..(mib << 20) / BALLAST_VALUE_BYTES {

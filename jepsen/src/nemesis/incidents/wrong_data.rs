@@ -11,11 +11,11 @@ use super::{
     script::{BALLAST, Ended, Outcome, Script},
 };
 use crate::{
+    fault::target::Target,
     history::NodeId,
     nemesis::{
         Fault,
         injected::{Healing, Injected},
-        target::Target,
     },
 };
 
@@ -54,7 +54,7 @@ pub(super) async fn replica_differs(script: &mut Script<'_>) -> Outcome {
     loop {
         let mut hashes = Vec::new();
         for node in script.active.cluster().nodes() {
-            let answer = ballast.hash_kv(&node.direct, 0).await;
+            let answer = ballast.admin().hash_kv(&node.direct, 0).await;
             hashes.push(answer.ok().map(|answer| answer.hash));
         }
         let copies = fs::read_dir(dir.join("quarantine")).map_or(0, Iterator::count);

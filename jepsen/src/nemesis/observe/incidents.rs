@@ -18,7 +18,13 @@ impl Observer {
         let began = Instant::now();
         let (mut latest, mut changed) = (Vec::new(), began);
         while began.elapsed() < RECORDED_WITHIN {
-            let incidents = self.client.incidents().await.unwrap_or_default().incidents;
+            let incidents = self
+                .client
+                .admin()
+                .incidents()
+                .await
+                .unwrap_or_default()
+                .incidents;
             if incidents != latest || incidents.iter().any(|it| it.ended_at_ms == 0) {
                 (latest, changed) = (incidents, Instant::now());
             } else if changed.elapsed() >= UNCHANGED_FOR {

@@ -55,7 +55,10 @@ impl Observer {
             0 => DEFAULT_KEYSPACE.to_owned(),
             id => keyspace_name(id),
         };
-        let asked = self.nodes.iter().map(|n| self.client.groups(&n.direct));
+        let asked = self
+            .nodes
+            .iter()
+            .map(|n| self.client.admin().groups(&n.direct));
         let told = join_all(asked).await.into_iter().flatten();
         let groups = told.flat_map(|told| told.groups);
         let groups = groups.filter(|group| group.keyspace == name && !group.voters.is_empty());
@@ -71,7 +74,7 @@ impl Observer {
     pub async fn member_id(&self, node: NodeId) -> Option<u64> {
         let found = self.nodes.iter().find(|n| n.id == node)?;
         let client = self.client.with_timeout(OPERATOR_WAITS);
-        let status = client.status(&found.direct).await.ok()?;
+        let status = client.admin().status(&found.direct).await.ok()?;
         let member = status.header?.member_id;
         self.learn(member, node);
         Some(member).filter(|member| *member != 0)

@@ -8,11 +8,11 @@ use futures_util::FutureExt;
 use super::*;
 use crate::{
     cluster::{End, Node},
+    fault::target::Target,
     nemesis::{
         BlastRadius,
         fake_cluster::{Action, Links, fake, fake_of, fake_where},
         network, process, rejoin,
-        target::Target,
     },
 };
 

@@ -51,6 +51,7 @@ pub(super) async fn check(event: InCopy, cluster: &dyn Cluster, members: &[Node]
     let checked = async {
         let operator = operator(members)?;
         operator
+            .admin()
             .create_keyspace(KEYSPACE, Default::default())
             .await?;
         let client = operator.keyspace(KEYSPACE)?;
@@ -110,7 +111,7 @@ impl Trial<'_> {
 
     /// Returns the node's member id and its replica.
     async fn replica(&self, node: &Node) -> Option<(u64, Group)> {
-        let answer = self.client.groups(&node.direct).await.ok()?;
+        let answer = self.client.admin().groups(&node.direct).await.ok()?;
         let group = answer
             .groups
             .into_iter()
@@ -132,7 +133,7 @@ impl Trial<'_> {
 
     /// Returns a voter that has the data and does not lead, with its member id.
     async fn follower(&self) -> Option<(&Node, u64)> {
-        let placed = self.client.placement_overview().await.ok()?.nodes;
+        let placed = self.client.admin().placement_overview().await.ok()?.nodes;
         for node in self.members {
             if let Some((id, group)) = self.replica(node).await
                 && group.leader != id
@@ -180,7 +181,13 @@ impl Trial<'_> {
         self.set_links(follower, thin).await?;
         self.cluster.start(follower.id).await?;
         until("no copy was shown", || async {
-            let keyspaces = self.client.placement_overview().await.ok()?.keyspaces;
+            let keyspaces = self
+                .client
+                .admin()
+                .placement_overview()
+                .await
+                .ok()?
+                .keyspaces;
             let mut copies = keyspaces
                 .into_iter()
                 .find(|it| it.name == KEYSPACE)?
@@ -239,8 +246,18 @@ impl Trial<'_> {
             .await
             .filter(|(_, it)| it.revision >= revision)?;
         let (leader, _) = self.leader().await?;
-        let own = self.client.hash_kv(&follower.direct, revision).await.ok()?;
-        let leaders = self.client.hash_kv(&leader.direct, revision).await.ok()?;
+        let own = self
+            .client
+            .admin()
+            .hash_kv(&follower.direct, revision)
+            .await
+            .ok()?;
+        let leaders = self
+            .client
+            .admin()
+            .hash_kv(&leader.direct, revision)
+            .await
+            .ok()?;
         (own.compact_revision == leaders.compact_revision).then_some([own.hash, leaders.hash])
     }
 }

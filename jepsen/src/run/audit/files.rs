@@ -151,7 +151,12 @@ pub(super) async fn check(
         bytes_max += RETRY_BYTES_MAX * used.len() as u64;
     }
     let kept = lasting(|| async {
-        try_join_all(members.iter().map(|node| operator.defragment(&node.direct))).await?;
+        try_join_all(
+            members
+                .iter()
+                .map(|node| operator.admin().defragment(&node.direct)),
+        )
+        .await?;
         Ok(usages()
             .filter_map(|(node, it)| it.too_many_bytes(node, bytes_max))
             .collect())

@@ -39,6 +39,7 @@ pub type SlowAnswers = BTreeMap<NodeId, u64>;
 /// Writes the value that the slow readers ask for.
 pub(super) async fn prepare(operator: &Client) -> Result<(), Error> {
     operator
+        .admin()
         .create_keyspace(KEYSPACE, Default::default())
         .await?;
     let value = vec![b'v'; VALUE_BYTES];

@@ -26,7 +26,7 @@ pub(super) async fn check(cluster: &dyn Cluster, members: &[Node]) -> Result<Fin
         let survivor = operator(&others[..1])?;
         // With a node down, `what-if` would promise less.
         anomalies.extend(lasting(|| absent_members(&survivor, members)).await?);
-        let what_if = || survivor.what_if(vec![zone.to_owned()]);
+        let what_if = || survivor.admin().what_if(vec![zone.to_owned()]);
         let doubts = lasting(|| async {
             let outlooks = what_if().await?.keyspaces.into_iter();
             let with_quorum = outlooks.filter(|outlook| outlook.leader_then != 0);
@@ -75,9 +75,9 @@ pub(super) async fn check(cluster: &dyn Cluster, members: &[Node]) -> Result<Fin
 
 async fn absent_members(asked: &Client, members: &[Node]) -> Result<Vec<Anomaly>, Error> {
     for node in members {
-        asked.check_health(&node.direct).await?;
+        asked.admin().check_health(&node.direct).await?;
     }
-    let nodes = asked.placement_overview().await?.nodes;
+    let nodes = asked.admin().placement_overview().await?.nodes;
     let healthy = nodes
         .iter()
         .filter(|node| node.health() == NodeHealth::Healthy)
@@ -97,7 +97,7 @@ async fn weak_placements(cluster: &dyn Cluster, members: &[Node]) -> Result<Vec<
     let candidates: Vec<&str> = may_vote.map(|node| &*node.zone).collect();
     let are_founders = cluster.spares().is_empty() && members.len() == cluster.nodes().len();
     let mut anomalies = Vec::new();
-    for keyspace in operator(members)?.keyspaces().await? {
+    for keyspace in operator(members)?.admin().keyspaces().await? {
         let voters = observer.nodes_of(&keyspace.voters).await;
         if voters.len() < keyspace.voters.len() {
             // A fault has taken a voter out for good. Placement replaces it only after minutes.

@@ -80,7 +80,7 @@ impl Cut<'_> {
         let settled = observer.until_listed(&working, deadline, |it| it.is_whole(&working));
         drop(settled.await);
         // A nemesis may have moved the home.
-        let described = root.describe_keyspace(&self.keyspace.name).await;
+        let described = root.admin().describe_keyspace(&self.keyspace.name).await;
         let home = described.map_err(text)?.0.settings.unwrap_or_default().home;
         self.ask_what_if(&root, &home).await?;
         if self.inside == InCut::Backup {
@@ -206,7 +206,8 @@ impl Cut<'_> {
         let revision = until(CATCHES_UP_WITHIN, async || {
             let asked = self.members().into_iter();
             let told =
-                join_all(asked.map(|it| active.observer().client().groups(&it.direct))).await;
+                join_all(asked.map(|it| active.observer().client().admin().groups(&it.direct)))
+                    .await;
             let groups = told.into_iter().flatten().flat_map(|told| told.groups);
             let revisions = groups
                 .filter(|it| it.keyspace == *name)
@@ -256,7 +257,11 @@ impl Cut<'_> {
         let sides: (Vec<&Node>, Vec<&Node>) = members.partition(|node| node.zone == home);
         for side in <[_; 2]>::from(sides) {
             let zones = BTreeSet::from_iter(side.iter().map(|node| node.zone.clone()));
-            let said = root.what_if(Vec::from_iter(zones)).await.map_err(text)?;
+            let said = root
+                .admin()
+                .what_if(Vec::from_iter(zones))
+                .await
+                .map_err(text)?;
             let mut outlooks = said.keyspaces.into_iter();
             let outlook = outlooks.find(|it| it.name == self.keyspace.name);
             let outlook = outlook.ok_or("what-if does not know the keyspace")?;

@@ -72,7 +72,9 @@ pub(super) async fn watch(
     let observer = active.observer();
     loop {
         let nodes = active.cluster().nodes();
-        let asked = nodes.iter().map(|it| observer.client().groups(&it.direct));
+        let asked = nodes
+            .iter()
+            .map(|it| observer.client().admin().groups(&it.direct));
         for (node, told) in nodes.iter().zip(join_all(asked).await) {
             let Ok(told) = told else { continue };
             known.member_ids.insert(node.id, told.node_id);

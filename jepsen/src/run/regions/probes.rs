@@ -33,23 +33,27 @@ const PAUSE: Duration = Duration::from_millis(700);
 
 /// Creates the user of the probes. `root` is a client of their keyspace.
 pub(super) async fn add_user(root: &Client) -> Result<(), Error> {
-    root.user_add(USER, Password::Text(USER)).await?;
-    root.role_add(USER).await?;
-    root.user_grant_role(USER, USER).await?;
+    root.admin().user_add(USER, Password::Text(USER)).await?;
+    root.admin().role_add(USER).await?;
+    root.admin().user_grant_role(USER, USER).await?;
     for key in [KEPT, REVOCABLE] {
         let permission = Permission {
             perm_type: PermissionType::Readwrite.into(),
             key: key.into(),
             ..Permission::default()
         };
-        root.role_grant_permission(USER, permission).await?;
+        root.admin().role_grant_permission(USER, permission).await?;
     }
     Ok(())
 }
 
 /// Revokes one permission of the probes. It may be repeated.
 pub(super) async fn revoke(root: &Client) -> Result<(), Error> {
-    match root.role_revoke_permission(USER, REVOCABLE, "").await {
+    match root
+        .admin()
+        .role_revoke_permission(USER, REVOCABLE, "")
+        .await
+    {
         Err(error) if error.to_string().contains("not granted") => Ok(()),
         result => result,
     }

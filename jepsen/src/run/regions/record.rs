@@ -6,8 +6,8 @@ use crate::{
         periods::{Layout, Period, periods},
         rights::Attempt,
     },
-    evidence::span::{name, spans},
     history::{Event, History, Kind, Op, jsonl::Recorder},
+    span::{name, spans},
 };
 
 /// All times are nanoseconds since the run began.

@@ -196,7 +196,7 @@ impl Drawn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::names;
+    use crate::fault::names;
 
     #[test]
     fn each_block_of_seeds_has_all_possible_pairs_and_nothing_excluded() {

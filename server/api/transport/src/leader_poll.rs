@@ -72,7 +72,7 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
         let Some(answer) = answer else {
             // A peer of an older version can prove its leadership only by answering a read.
             for group in keyspaces.all() {
-                group.probe_leader(peer);
+                group.reads().probe_leader(peer);
             }
             continue;
         };

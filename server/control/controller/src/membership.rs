@@ -21,7 +21,7 @@
 //!
 //! | file | part |
 //! | --- | --- |
-//! | `services/admin/membership.rs` | The Membership service, which operators call |
+//! | `admin/membership.rs` | The Membership service, which operators call |
 //! | `node/node/admission.rs`, `node/node/standing.rs` | Asks for a member id, as a new node or after a data loss |
 //! | `transport/joins.rs`, `transport/trust/proof.rs` | Authorizes and audits a request to join |
 //! | `controller/membership.rs`, `controller/membership/overview.rs` | Checks a request and writes the roster |
@@ -35,7 +35,7 @@
 //! | `controller/placement/system.rs` | Adds members to `system`; removes departed ones from it and from the roster |
 //! | `controller/placement/votes.rs` | Records when a new member has its votes |
 //! | `controller/membership/readiness.rs` | Decides whether the other nodes can rely on this one |
-//! | `consensus/group/reconfigure.rs` | The leader's check of a step, before Raft performs it |
+//! | `consensus/group/members.rs` | The leader's check of a step, before Raft performs it |
 //! | `keyspace/reconciler.rs` | Starts a node's new replicas, and deletes those that it has left |
 //!
 //! # Guarantees

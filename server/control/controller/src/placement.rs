@@ -76,7 +76,7 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
     let groups = running.iter().filter(is_running).map(|group| {
         let mut placed = peer::PlacedGroup {
             group_id: group.id(),
-            writes: group.writes(),
+            writes: group.proposals().writes(),
             gave_way: group.elector().declines_leadership(),
             ..Default::default()
         };
@@ -86,7 +86,7 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
             let status = group.status();
             // Silent followers get no lag entry. So neither the reports nor the controller count them for a quorum.
             let silent = group.raft().silent_followers(timeout);
-            placed.over_quota = group.is_over_quota();
+            placed.over_quota = group.quota().is_over_quota();
             placed.leads = true;
             placed.changing = status.changing;
             placed.learners = status.learners;

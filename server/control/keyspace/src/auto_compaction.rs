@@ -96,7 +96,7 @@ impl AutoCompactor {
             let revision = schedule.tick(policy, revisions, Instant::now());
             schedules.insert(group.id(), schedule);
             if let Some(revision) = revision
-                && group.proven_leader() == Some(self.node)
+                && group.reads().proven_leader() == Some(self.node)
             {
                 due.push(Due {
                     group,

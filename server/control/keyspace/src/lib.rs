@@ -30,6 +30,7 @@
 mod auto_compaction;
 mod changed;
 mod deletion;
+mod error;
 mod event_recorder;
 pub mod events;
 mod forwarded_writes;
@@ -41,6 +42,7 @@ pub mod peers;
 pub mod placement_decisions;
 pub mod placement_spec;
 mod reconciler;
+mod records;
 mod registry;
 pub mod replacement;
 pub mod revisions;
@@ -59,10 +61,12 @@ use tokio::sync::watch;
 pub use self::{
     auto_compaction::AutoCompactor,
     deletion::drop_query,
+    error::ChangeError,
     event_recorder::EventRecorder,
     lifecycle::{Assignment, Lifecycle, LifecycleError},
     reconciler::Reconciler,
-    registry::{ChangeError, Contents, PolicyChanges, Registry},
+    records::Contents,
+    registry::{PolicyChanges, Registry},
 };
 use self::{
     changed::Changed, deletion::Deletion, forwarded_writes::ForwardedWrites,

@@ -15,11 +15,7 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use crate::{
-    events::wall_clock_ms,
-    limits,
-    registry::{ReadError, records},
-};
+use crate::{error::ReadError, events::wall_clock_ms, limits, records};
 
 const PREFIX: &str = "placement/history/";
 /// The first key after all decisions.

@@ -6,14 +6,15 @@ use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
 use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive, Unmet};
 use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, Roster, StaleRights, SurvivalGoal};
 
-use super::{
-    registry::{ChangeError, Contents},
-    roster::features::KEYSPACE_ZONES,
-};
-use crate::limits::{
-    KEYSPACE_FAILOVER_ZONES_MAX as FAILOVER_ZONES_MAX,
-    KEYSPACE_OWNER_CHARACTERS_MAX as OWNER_CHARACTERS_MAX, KEYSPACE_REPLICAS_MAX as REPLICAS_MAX,
-    KEYSPACE_ZONE_CHARACTERS_MAX as ZONE_CHARACTERS_MAX,
+use super::roster::features::KEYSPACE_ZONES;
+use crate::{
+    error::ChangeError,
+    limits::{
+        KEYSPACE_FAILOVER_ZONES_MAX as FAILOVER_ZONES_MAX,
+        KEYSPACE_OWNER_CHARACTERS_MAX as OWNER_CHARACTERS_MAX,
+        KEYSPACE_REPLICAS_MAX as REPLICAS_MAX, KEYSPACE_ZONE_CHARACTERS_MAX as ZONE_CHARACTERS_MAX,
+    },
+    records::Contents,
 };
 
 /// The number of zones that a keyspace needs to survive the loss of any one of them.

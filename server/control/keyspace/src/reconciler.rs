@@ -18,6 +18,8 @@
 //! - The node reads the current registry.
 //! - It stops the group. From then on it acknowledges nothing, so it cannot become a voter.
 //! - It asks the group's leader, which a quorum has just confirmed, whether it is still a member.
+//!
+//! After a drop, a restore or a change of members, the reconciler looks at all keyspaces.
 
 mod shortcut;
 mod starts;
@@ -28,8 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::BoxFuture;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use holdfast_consensus::{
     group::{Group, GroupError},
     raft::{GroupId, NodeId},
@@ -38,12 +39,13 @@ use holdfast_planted::planted;
 use holdfast_proto::v1::Keyspace;
 
 use self::{shortcut::Settled, starts::Starts};
-use super::{
-    Assignment, Lifecycle, LifecycleError,
-    peers::PlacementPeers,
-    registry::{ChangeError, Contents, ReadError, Registry},
+use super::{Assignment, Lifecycle, LifecycleError, peers::PlacementPeers, registry::Registry};
+use crate::{
+    error::{ChangeError, ReadError},
+    limits,
+    records::Contents,
+    replacement,
 };
-use crate::{limits, replacement};
 
 /// Pause before a failed reconciliation is repeated.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);

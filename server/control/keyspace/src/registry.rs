@@ -18,9 +18,7 @@
 mod alarms;
 mod backup;
 mod cluster;
-mod error;
 mod policy;
-pub(crate) mod records;
 mod revocations;
 
 use std::{
@@ -28,31 +26,32 @@ use std::{
     time::Instant,
 };
 
-use holdfast_proto::{
-    command::{Command, answer::Result as Outcome, command::Op},
-    etcdserverpb::TxnRequest,
-    v1::{Keyspace, MemberRole, PlacementRecord},
-};
-use parking_lot::Mutex;
-use tokio::sync::watch;
-
-pub use self::{
-    error::{ChangeError, ReadError},
-    policy::PolicyChanges,
-    records::Contents,
-};
 use holdfast_consensus::{
     group::Group,
     raft::{NodeId, SharedState},
 };
 use holdfast_planted::planted;
+use holdfast_proto::{
+    command::{Command, answer::Result as Outcome, command::Op},
+    etcdserverpb::TxnRequest,
+    v1::{Keyspace, MemberRole, PlacementRecord},
+};
 use holdfast_wal::DroppedGroups;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
 use crate::{
-    changed::Changed, placement_decisions, replacement::confined_copies, roster::Members,
+    changed::Changed,
+    error::{ChangeError, ReadError},
+    placement_decisions,
+    records::{self, Contents},
+    replacement::confined_copies,
+    roster::Members,
     switches::Switches,
 };
+
+pub use self::policy::PolicyChanges;
 
 /// Reads and changes the cluster's records through this node's replica of `system`.
 pub struct Registry {
@@ -165,7 +164,7 @@ impl Registry {
     /// Like [`Self::read`], for a caller that can do with the local registry. Gives up at once if this node is cut off
     /// from `system`, so that such callers do not each wait until their deadline.
     pub async fn read_if_connected(&self, deadline: Instant) -> Option<Arc<Contents>> {
-        if self.system()?.leader_stays_lost() {
+        if self.system()?.reads().leader_stays_lost() {
             return None;
         }
         self.read(deadline).await.ok()
@@ -215,8 +214,10 @@ impl Registry {
     fn configure(&self, group: &Group, keyspace: &Keyspace) {
         self.rank_leaders(group, keyspace);
         self.follow_switches(group);
-        group.set_limits(placement_spec::limits(keyspace));
-        group.set_alarms(self.raised_alarms(keyspace.group_id));
+        group.quota().set_limits(placement_spec::limits(keyspace));
+        group
+            .quota()
+            .set_alarms(self.raised_alarms(keyspace.group_id));
     }
 
     /// Lets the local group of a keyspace serve clients only while the registry lists node `me` as a voter or a reader.

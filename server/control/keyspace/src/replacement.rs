@@ -25,6 +25,7 @@ use holdfast_proto::{
     v1::Keyspace,
 };
 
+pub use crate::records::backup::Switch;
 use crate::{Assignment, Contents, Keyspaces, limits};
 
 /// The `restored_revision` in the assignment of a staged group. The group never reaches it, so it never serves.
@@ -33,18 +34,6 @@ pub(crate) const NEVER: i64 = i64::MAX;
 /// Returns the temporary name under which the replacement of a keyspace is loaded.
 pub fn staging_name(replaced: &Keyspace) -> String {
     format!("{:.32}-restoring-{}", replaced.name, replaced.group_id)
-}
-
-/// The records before and after a switch.
-pub struct Switch<'a> {
-    /// The keyspace that is replaced.
-    pub present: &'a Keyspace,
-    /// The loaded replacement, under its temporary name.
-    pub staged: &'a Keyspace,
-    /// The replacement under its final name.
-    pub switched: Keyspace,
-    /// The replaced keyspace under its new name. Without it, that keyspace is dropped.
-    pub kept: Option<Keyspace>,
 }
 
 /// Returns the record under which a replaced keyspace stays until `until_ms`. It keeps its replicas and its settings.
@@ -160,7 +149,11 @@ pub async fn skip_former_revisions(
     let Some(revision @ 1..) = record.map(|it| it.first_revision) else {
         return Ok(());
     };
-    match group.raised_to(holdfast_mvcc::RESTORE, deadline).await {
+    match group
+        .members()
+        .raised_to(holdfast_mvcc::RESTORE, deadline)
+        .await
+    {
         Ok(()) => skip_to(group, revision, deadline).await,
         Err(_) if deadline <= Instant::now() => Err(GroupError::TimedOut),
         // A member may not know the command. The keyspace must serve all the same.

@@ -6,7 +6,7 @@
 
 use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Roster, StaleRights, SurvivalGoal};
 
-use crate::{registry::ChangeError, roster::features::STALE_RIGHTS};
+use crate::{error::ChangeError, roster::features::STALE_RIGHTS};
 
 /// Returns whether the keyspace keeps a quorum in its home, at the price of depending on that zone.
 fn lives_at_home(settings: &KeyspaceSettings) -> bool {

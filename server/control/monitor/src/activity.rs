@@ -163,14 +163,14 @@ impl Monitor {
 
     fn led_keyspaces(&self, usage: &Usage) -> HashMap<GroupId, KeyspaceState> {
         let mut led = self.sources.keyspaces.served();
-        led.retain(|group| group.proven_leader() == Some(self.sources.node));
+        led.retain(|group| group.reads().proven_leader() == Some(self.sources.node));
         let archived = self.sources.backups.archived();
         let archived: HashMap<_, _> = archived.iter().map(|it| (&*it.keyspace, it)).collect();
         let states = led.iter().map(|group| {
             let state = KeyspaceState {
                 revision: group.read().0.revisions.current,
                 bytes: usage.bytes_of(group.id()),
-                leases: group.lease_count().unwrap_or(0) as u64,
+                leases: group.leases().lease_count().unwrap_or(0) as u64,
                 backup: archived.get(group.keyspace()).copied().map(backup_state),
             };
             (group.id(), state)

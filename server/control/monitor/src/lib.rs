@@ -12,6 +12,8 @@
 //!   needed.
 //! - Reads use the local replica of `system`, so they work without a quorum.
 //! - Counting a request costs one look-up and a few atomic additions. The monitor never affects user data.
+//!
+//! An outage ends when any node sees the keyspace work.
 
 mod activity;
 mod budgets;

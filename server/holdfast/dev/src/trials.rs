@@ -194,7 +194,7 @@ async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<St
         let mut leaders = Vec::new();
         let mut leader_url = None;
         for url in urls {
-            let status = client.status(url).await.unwrap_or_default();
+            let status = client.admin().status(url).await.unwrap_or_default();
             if status.header.is_some_and(|h| h.member_id == status.leader) {
                 leader_url = Some(url);
             }

@@ -206,40 +206,66 @@ impl Crate {
     }
 }
 
-/// Each forbidden cycle of the crate at `root`, with one line for each import between its files.
+/// The items that one place of a crate uses from another.
+type Edges<'a> = BTreeMap<[&'a Path; 2], BTreeSet<String>>;
+
+/// Returns the places that lie on a cycle with `start`.
+fn cycle_through<'a>(start: &'a Path, edges: &Edges<'a>) -> BTreeSet<&'a Path> {
+    let [forward, backward] = [0, 1].map(|end| {
+        let (mut reached, mut queue) = (BTreeSet::new(), vec![start]);
+        while let Some(place) = queue.pop() {
+            let next = edges.keys().filter(|it| it[end] == place);
+            queue.extend(next.map(|it| it[1 - end]).filter(|it| reached.insert(*it)));
+        }
+        reached
+    });
+    &forward & &backward
+}
+
+/// Removes the edges within `cycle`, and returns one line for each.
+fn take_edges(cycle: &BTreeSet<&Path>, edges: &mut Edges) -> String {
+    let inside = |edge: &[&Path; 2]| edge.iter().all(|it| cycle.contains(it));
+    let ties = edges.iter().filter(|(edge, _)| inside(edge));
+    let lines = ties.map(|([from, to], items)| format!("{from:?} -> {to:?}: {items:?}\n"));
+    let lines = lines.collect::<String>().replace('"', "");
+    edges.retain(|edge, _| !inside(edge));
+    lines
+}
+
+/// Each forbidden cycle of the crate at `root`: among its files, and among its top modules.
 fn cycles(root: &Path, read: Read) -> Vec<String> {
     let mut modules = Crate(BTreeMap::new(), root.with_file_name(""));
     modules.add(&[], root, &tokens(&read(root)), read);
+    let top = |name: &[String]| Some(&*modules.0[name.get(..1)?].file);
     let mut names: BTreeMap<&Path, &Name> = BTreeMap::new();
-    let mut edges: BTreeMap<[&Path; 2], BTreeSet<String>> = BTreeMap::new();
+    let (mut edges, mut top_edges) = (Edges::new(), Edges::new());
     for (name, module) in &modules.0 {
         names.entry(&module.file).or_insert(name);
         for path in &module.paths {
             if let Some((home, Some(item))) = modules.resolve(name, path, &[]) {
+                if let Some((from, to)) = top(name).zip(top(&home)) {
+                    top_edges
+                        .entry([from, to])
+                        .or_default()
+                        .insert(item.clone());
+                }
                 let edge = [&*module.file, &modules.0[&home].file];
                 edges.entry(edge).or_default().insert(item);
             }
         }
     }
     edges.retain(|[from, to], _| from != to);
+    top_edges.retain(|[from, to], _| from != to);
     // Visit ancestor modules first. Removing a visited file from the graph removes the cycles allowed through it.
     let mut found = Vec::new();
     for Module { file, .. } in modules.0.values() {
-        let [forward, backward] = [0, 1].map(|end| {
-            let (mut reached, mut queue) = (BTreeSet::new(), vec![&**file]);
-            while let Some(file) = queue.pop() {
-                let next = edges.keys().filter(|it| it[end] == file);
-                queue.extend(next.map(|it| it[1 - end]).filter(|it| reached.insert(*it)));
-            }
-            reached
-        });
-        let (cycle, parent) = (&forward & &backward, names[&**file]);
+        let (cycle, parent) = (cycle_through(file, &edges), names[&**file]);
         if !cycle.iter().all(|it| names[it].starts_with(parent)) {
-            let inside = |edge: &[&Path; 2]| edge.iter().all(|it| cycle.contains(it));
-            let ties = edges.iter().filter(|(edge, _)| inside(edge));
-            let lines = ties.map(|([from, to], items)| format!("{from:?} -> {to:?}: {items:?}\n"));
-            found.push(lines.collect::<String>().replace('"', ""));
-            edges.retain(|edge, _| !inside(edge));
+            found.push(take_edges(&cycle, &mut edges));
+        }
+        let cycle = cycle_through(file, &top_edges);
+        if !cycle.is_empty() {
+            found.push(take_edges(&cycle, &mut top_edges));
         }
         edges.retain(|[from, _], _| from != file);
     }
@@ -330,4 +356,21 @@ fn a_cycle_is_found_behind_a_re_export_but_not_in_tests_or_comments() {
     assert_eq!(check("#[cfg(test)] mod tests { use crate::A; }"), "");
     assert!(check("use crate::Alias;").contains("b.rs -> a/child.rs: {Child}"));
     assert!(check("use super::*; fn f(_: A) {}").contains("b.rs -> a.rs: {A}"));
+}
+
+#[test]
+fn a_cycle_among_top_modules_is_found_although_their_files_have_none() {
+    let check = |b: &str| {
+        let read = |file: &Path| match file.to_str().unwrap() {
+            "lib.rs" => "mod a; mod b;".to_owned(),
+            "a.rs" => "pub mod high; pub mod low;".to_owned(),
+            "a/high.rs" => "pub struct High(crate::b::B);".to_owned(),
+            "a/low.rs" => "pub struct Low;".to_owned(),
+            _ => b.to_owned(),
+        };
+        cycles(Path::new("lib.rs"), &read).concat()
+    };
+    assert_eq!(check("pub struct B;"), "");
+    let found = check("pub struct B(crate::a::low::Low);");
+    assert_eq!(found, "a.rs -> b.rs: {B}\nb.rs -> a.rs: {Low}\n");
 }

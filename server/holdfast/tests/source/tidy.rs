@@ -84,7 +84,7 @@ impl Text {
     fn is_of_node(&self) -> bool {
         let own_rules = [
             "access",
-            "backup",
+            "archive",
             "console",
             "mvcc",
             "placement",

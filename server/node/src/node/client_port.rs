@@ -104,7 +104,8 @@ async fn until(holds: impl Fn() -> bool) {
 /// Waits until the writes in these groups have their answers, also the writes that other nodes have forwarded. A group
 /// that stops earlier reports an unknown outcome.
 pub(super) async fn until_answered(groups: &[Arc<Group>], deadline: Instant) {
-    let is_done = |group: &Arc<Group>| group.proposals_in_flight() == 0 || group.leader_is_lost();
+    let is_done =
+        |group: &Arc<Group>| group.proposals().in_flight() == 0 || group.reads().leader_is_lost();
     let answered = until(|| groups.iter().all(is_done));
     let _ = tokio::time::timeout_at(deadline.into(), answered).await;
 }

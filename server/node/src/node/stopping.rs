@@ -27,8 +27,8 @@ use super::{
     Inner,
     client_port::until_answered,
     error::{RunError, failed},
-    leave,
     lifecycle::Owned,
+    shutdown::leave,
     stop_tasks::{Step, Stop, Stops},
     surroundings::Surroundings,
 };

@@ -1,25 +1,28 @@
-//! One Raft group as a node uses it: proposals, reads, forwarding and housekeeping.
+//! One Raft group as a node uses it. It consists of parts, and each part uses only those to its right.
 //!
 //! ```text
-//!   API ─ propose(command) ─▶ admission ─┬─ leader here ──▶ raft.propose
-//!                                        └─ elsewhere ────▶ transport.forward ─▶ handle_forward there
-//!   API ─ linearizable() ──▶ read batcher ─┬─ leader here ─▶ index batcher ─▶ a quorum confirms
-//!                                          ├─ far voters ──▶ the nearest quorum names an index
-//!                                          └─ elsewhere ───▶ transport.forward ─▶ index batcher there
-//!                               then wait until that index is applied, and read local state
-//!   API ─ no_staler_than() ─▶ local state if it is known to be fresh enough, or else as linearizable()
+//!   leases ─▶ proposals ─┬─▶ members ─▶ reads ─┬─▶ replica ─▶ Raft, its log and its peers
+//!                        └─▶ quota ────────────┘
 //! ```
+//!
+//! | part | owns |
+//! | --- | --- |
+//! | [`Leases`] | the deadlines of leases, on the leader |
+//! | [`Proposals`] | the commands in flight, their copies, and the node's own retry ids |
+//! | [`Members`] | changes of the members, and of the version that they share |
+//! | [`Reads`] | the rounds of linearizable reads, and the evidence that the leader has a quorum |
+//! | [`Quota`] | the limits of the keyspace, its alarms, and its share of the node |
+//! | `Replica` | the handles that all parts need, and the choice of the leader ([`Elector`]) |
+//!
+//! `forward` and `leader_poll` pass the messages of peers to the parts. `housekeeping` purges the log.
 //!
 //! - A request takes effect at most once, however often the leader changes. After [`GroupError::LeaderLost`] or
 //!   [`GroupError::TimedOut`], the caller must find out whether it took effect.
-//! - Linearizable reads that arrive during a read-index round share the next round, never the running one.
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
+//! - Background tasks hold the group weakly, and never a part of it. So all parts end with the group.
 
 mod admission;
-mod at_revision;
-mod copies;
 mod degraded;
-mod disk_space;
 mod elector;
 mod failover;
 mod forward;
@@ -28,62 +31,48 @@ mod leader_poll;
 mod leader_retry;
 mod leases;
 mod log_budget;
-mod offer;
-mod own_retry_id;
-mod propose;
-mod quorum_read;
+mod members;
+mod proposals;
 mod quota;
-mod read;
-mod read_batcher;
-mod read_confirmation;
-mod read_share;
-mod reconfigure;
-mod retry_ids;
-mod staleness;
+mod reads;
+mod replica;
 mod sync_notices;
-mod versions;
-mod write_budget;
 
 #[cfg(test)]
 mod tests;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use holdfast_proto::command::Answer;
-use parking_lot::Mutex;
+use holdfast_detector::Suspicions;
+use holdfast_proto::command::{Answer, Command};
+use holdfast_store::state::View;
+use holdfast_wal::GroupLog;
 use tokio::sync::watch;
 
-pub use self::forward::error as forward_error;
-use self::{
-    admission::Admission, quota::Quota, read::Confirmation, read_batcher::ReadBatcher,
-    read_confirmation::ReadConfirmation, staleness::Freshness,
-};
+use self::{admission::Admission, replica::Replica};
 pub use self::{
     elector::{Elector, HandOverError},
     failover::Failover,
+    forward::error as forward_error,
     housekeeping::Retention,
+    leases::Leases,
     log_budget::keep_log_within,
-    quota::{KeyspaceLimits, RaisedAlarms},
-    retry_ids::{RetryId, RetryIds},
-    staleness::TooStale,
-    versions::{MemberVersions, Raising},
-    write_budget::WriteBudget,
-};
-use holdfast_detector::Suspicions;
-use holdfast_store::state::View;
-use holdfast_wal::GroupLog;
-
-use crate::{
-    raft::{
-        GroupId, KnownLeader, NodeId, PeerTransport, Pin, Published, RaftGroup, ReadIndexError,
-        Status,
+    members::{
+        Members,
+        versions::{MemberVersions, Raising},
     },
+    proposals::{
+        Proposals,
+        retry_ids::{RetryId, RetryIds},
+    },
+    quota::{KeyspaceLimits, Quota, RaisedAlarms, write_budget::WriteBudget},
+    reads::{Reads, staleness::TooStale},
+};
+use crate::{
+    raft::{GroupId, KnownLeader, NodeId, PeerTransport, Pin, Published, RaftGroup, Status},
     watch::{Hub, HubSlot},
 };
 
@@ -142,7 +131,7 @@ impl GroupError {
 pub struct Proposed {
     /// The result of applying the command. It is the same on every replica.
     pub answer: Answer,
-    /// Takes the place of `answer`, if the caller has allowed that ([`Group::propose_for_client`]).
+    /// Takes the place of `answer`, if the caller has allowed that ([`Proposals::propose`]).
     pub long: Option<Box<crate::raft::LongAnswer>>,
     /// The Raft term of the log entry that holds the command.
     pub term: u64,
@@ -169,52 +158,19 @@ pub struct GroupLimits {
 
 /// This node's replica of one keyspace: a Raft group, with its proposals, reads, leases and watches.
 pub struct Group {
-    keyspace: String,
-    /// The final name of a keyspace that was restored under a temporary name. It overrides `keyspace`.
-    renamed: std::sync::OnceLock<String>,
-    node_id: NodeId,
-    raft: RaftGroup,
-    log: GroupLog,
-    transport: Arc<dyn PeerTransport>,
-    suspicions: watch::Receiver<Arc<Suspicions>>,
-    elector: Elector,
-    degraded: degraded::Degraded,
-    /// The number of writes that clients have sent to this node.
-    writes: AtomicU64,
-    raising: Raising,
-    admission: Arc<Admission>,
-    /// Set when the group is added to the node's [`WriteBudget`].
-    write_share: std::sync::OnceLock<write_budget::WriteShare>,
-    read_debt: parking_lot::Mutex<read_share::ReadDebt>,
-    quota: Quota,
-    own_retry_ids: RetryIds,
-    /// The last term whose leader could not bind a command to its term, because it runs an older version.
-    old_leader_term: AtomicU64,
-    copies: copies::Copies,
-    leases: leases::Leases,
-    read_confirmation: ReadConfirmation,
-    /// On the leader: confirms the leadership with a quorum, once for all waiting reads.
-    index_batcher: ReadBatcher<Result<u64, ReadIndexError>>,
-    /// On any replica: gets a read index from the leader, and waits until it is applied locally.
-    read_batcher: ReadBatcher<Result<(), GroupError>>,
-    confirmation: Mutex<Confirmation>,
-    freshness: Mutex<Freshness>,
-    /// How long reads may fail to find a leader before the leader counts as lost.
-    leader_silence_max: Duration,
-    proof_age_max: Duration,
-    uses_reserve: bool,
+    replica: Arc<Replica>,
+    quota: Arc<Quota>,
+    reads: Arc<Reads>,
+    members: Arc<Members>,
+    proposals: Arc<Proposals>,
+    leases: Leases,
     /// Revision up to which superseded versions have been removed from this node's storage.
     collected: watch::Sender<i64>,
     watch_hub: HubSlot,
 }
 
 crate::thread_safe! {
-    Group {
-        keyspace, node_id, raft, log, transport, suspicions, elector, writes, raising, admission,
-        quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids,
-        old_leader_term, copies, write_share, read_debt
-    }
+    Group { replica, quota, reads, members, proposals, leases, collected, watch_hub }
 }
 
 impl Group {
@@ -234,14 +190,6 @@ impl Group {
         retention: Retention,
         raising: Raising,
     ) -> Arc<Self> {
-        let read_confirmation = ReadConfirmation::new(node_id, raft.clone(), transport.clone());
-        let index_batcher = {
-            let read_confirmation = read_confirmation.clone();
-            ReadBatcher::new(limits.reads_waiting_max, move || {
-                let read_confirmation = read_confirmation.clone();
-                async move { read_confirmation.read_index(None).await }
-            })
-        };
         let admission = Arc::new(Admission::new(
             limits.proposals_in_flight_max,
             limits.proposals_in_flight_bytes_max,
@@ -253,45 +201,33 @@ impl Group {
             suspicions.clone(),
             admission.clone(),
         );
-        let group = Arc::new_cyclic(|weak: &std::sync::Weak<Self>| {
-            let weak = weak.clone();
-            Self {
-                keyspace,
-                renamed: Default::default(),
-                own_retry_ids: Default::default(),
-                old_leader_term: AtomicU64::new(0),
-                copies: copies::Copies::new(),
-                node_id,
-                raft,
-                log,
-                transport,
-                suspicions,
-                elector,
-                degraded: Default::default(),
-                writes: AtomicU64::new(0),
+        let replica = Arc::new(Replica {
+            keyspace,
+            renamed: Default::default(),
+            node_id,
+            raft,
+            log,
+            transport,
+            suspicions,
+            elector,
+            degraded: Default::default(),
+        });
+        let group = Arc::new_cyclic(|group| {
+            let quota = Arc::new(Quota::new(replica.clone(), limits.uses_reserve));
+            let reads = Arc::new(Reads::new(replica.clone(), limits, group.clone()));
+            let members = Arc::new(Members {
+                replica: replica.clone(),
+                reads: reads.clone(),
                 raising,
-                admission,
-                write_share: Default::default(),
-                read_debt: Default::default(),
-                quota: Quota::default(),
-                leases: leases::Leases::default(),
-                read_confirmation,
-                index_batcher,
-                read_batcher: ReadBatcher::new(limits.reads_waiting_max, move || {
-                    let weak = weak.clone();
-                    async move {
-                        match weak.upgrade() {
-                            Some(group) => group.read_round_unless_degraded().await,
-                            // The group was dropped, so no reader is waiting.
-                            None => std::future::pending().await,
-                        }
-                    }
-                }),
-                confirmation: Mutex::default(),
-                freshness: Mutex::default(),
-                leader_silence_max: limits.leader_silence_max,
-                proof_age_max: limits.proof_age_max,
-                uses_reserve: limits.uses_reserve,
+            });
+            let proposals = Arc::new(Proposals::new(quota.clone(), members.clone(), admission));
+            Self {
+                leases: Leases::new(proposals.clone()),
+                replica,
+                quota,
+                reads,
+                members,
+                proposals,
                 collected: watch::channel(-1).0,
                 watch_hub: HubSlot::default(),
             }
@@ -304,113 +240,149 @@ impl Group {
 
     /// Returns the id of the Raft group. It is never reused in a cluster.
     pub fn id(&self) -> GroupId {
-        self.raft.id()
+        self.replica.raft.id()
     }
 
     /// Returns the name of the keyspace that the group replicates.
     pub fn keyspace(&self) -> &str {
-        self.renamed.get().unwrap_or(&self.keyspace)
+        self.replica.keyspace()
     }
 
     /// Gives a group that was restored under a temporary name its final name. Only the first call counts.
     pub fn rename(&self, keyspace: &str) {
-        self.renamed.get_or_init(|| keyspace.to_owned());
+        self.replica.renamed.get_or_init(|| keyspace.to_owned());
     }
 
-    /// Counts a write that a client has sent to this node.
-    pub fn count_write(&self) {
-        self.writes.fetch_add(1, Ordering::Relaxed);
+    /// Returns the part that decides what the keyspace may use of this node.
+    pub fn quota(&self) -> &Quota {
+        &self.quota
     }
 
-    /// Returns the number of writes that clients have sent to this node since the group started on it.
-    pub fn writes(&self) -> u64 {
-        self.writes.load(Ordering::Relaxed)
+    /// Returns the part that knows how fresh the local state is, and whether the leader has a quorum.
+    pub fn reads(&self) -> &Reads {
+        &self.reads
+    }
+
+    /// Returns the part that changes the members and their common version.
+    pub fn members(&self) -> &Members {
+        &self.members
+    }
+
+    /// Returns the part that takes commands to the log.
+    pub fn proposals(&self) -> &Proposals {
+        &self.proposals
+    }
+
+    /// Returns the part that keeps the deadlines of leases.
+    pub fn leases(&self) -> &Leases {
+        &self.leases
+    }
+
+    /// Proposes a command and waits for its answer, until `deadline`.
+    ///
+    /// The command takes effect at most once. After a success, readers on this node can see it, unless the replica is
+    /// degraded.
+    pub fn propose(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
+        self.proposals.propose(command, false, deadline)
+    }
+
+    /// Waits until the local state has every write that was acknowledged before this call. See [`Reads::linearizable`].
+    pub fn linearizable(
+        &self,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(), GroupError>> + '_ {
+        self.reads.linearizable(deadline)
+    }
+
+    /// Returns the state machine version of the locally applied state.
+    pub fn version(&self) -> u32 {
+        self.replica.version()
     }
 
     /// Returns this replica's part in the choice of the leader.
     pub fn elector(&self) -> &Elector {
-        &self.elector
+        &self.replica.elector
     }
 
     /// Returns whether the replica is stopped, stalled or far behind, so that other nodes should answer its clients.
     pub fn is_degraded(&self) -> bool {
-        self.degraded.is_degraded()
+        self.replica.degraded.is_degraded()
     }
 
     /// Waits until the replica is degraded.
     pub async fn until_degraded(&self) {
-        self.degraded.until_degraded().await;
+        self.replica.degraded.until_degraded().await;
     }
 
     /// Returns the underlying Raft instance, which handles the messages of peers.
     pub fn raft(&self) -> &RaftGroup {
-        &self.raft
+        &self.replica.raft
     }
 
     /// Returns the applied position that readers may see, and a view of the store that includes it.
     pub fn read(&self) -> (Published, View) {
-        self.raft.shared().read()
+        self.replica.raft.shared().read()
     }
 
     /// Like [`Self::read`], for a long read. Garbage collection keeps the visible versions until the pin is dropped.
     pub fn read_pinned(&self) -> (Published, View, Pin) {
-        self.raft.shared().read_pinned()
+        self.replica.raft.shared().read_pinned()
     }
 
     /// Returns the hub that holds the recent events of the keyspace for watchers. Starts the hub if necessary.
     pub fn watch_hub(&self) -> Arc<Hub> {
-        self.watch_hub.get(self.raft.shared())
+        self.watch_hub.get(self.replica.raft.shared())
     }
 
     /// Returns whether this node takes itself for the leader. A quorum may no longer follow it.
     pub fn is_led_here(&self) -> bool {
-        self.leadership().borrow().leader == Some(self.node_id)
+        self.replica.is_led_here()
     }
 
     /// Subscribes to changes of the leader and the term.
     pub fn leadership(&self) -> watch::Receiver<KnownLeader> {
-        self.raft.leadership()
+        self.replica.raft.leadership()
     }
 
     /// Returns the Raft status of the group as this node sees it.
     pub fn status(&self) -> Status {
-        self.raft.status()
+        self.replica.raft.status()
     }
 
     /// Returns the first index that the log still holds, and the last applied index that is durable in the store.
     pub fn log_bounds(&self) -> (u64, u64) {
-        let purged = self.log.state().purged;
+        let purged = self.replica.log.state().purged;
         let first = purged.map_or(0, |pos| pos.index + 1);
         (
             first,
-            *self.raft.shared().store().durable_applied().borrow(),
+            *self
+                .replica
+                .raft
+                .shared()
+                .store()
+                .durable_applied()
+                .borrow(),
         )
     }
 
     /// Returns how often the write-ahead log was synced. All groups of the node share this count.
     pub fn log_syncs(&self) -> u64 {
-        self.log.log_syncs()
+        self.replica.log.log_syncs()
     }
 
     /// Returns the group's part of the node's write-ahead log.
     pub fn log(&self) -> &GroupLog {
-        &self.log
-    }
-
-    /// Returns the number of proposals from this node that have no answer yet.
-    pub fn proposals_in_flight(&self) -> usize {
-        self.admission.in_flight()
-    }
-
-    /// Returns the bytes that the group's entries take in the log.
-    fn live_log_bytes(&self) -> u64 {
-        self.log.live_bytes()
+        &self.replica.log
     }
 
     /// Waits until nothing on this node needs the superseded versions up to `revision`, so that their space counts as
     /// free. The store returns it to the file system when that is worth a rewrite.
     pub async fn collected_to(&self, revision: i64) {
-        let (mut collected, shared) = (self.collected.subscribe(), self.raft.shared());
+        let (mut collected, shared) = (self.collected.subscribe(), self.replica.raft.shared());
         let mut published = shared.watch();
         // The flush only saves the wait for the next one. A failed store stops the group, which callers watch.
         if published
@@ -422,25 +394,6 @@ impl Group {
         }
         // The sender lives in `self`, so the wait cannot fail.
         let _ = collected.wait_for(|done| *done >= revision).await;
-    }
-
-    /// Returns whether a majority of the voters suspects `leader`. An election then follows, and requests to that
-    /// leader would get no answer.
-    fn is_dead(&self, leader: NodeId) -> bool {
-        let suspicions = self.suspicions.borrow().clone();
-        let Some(suspicion) = suspicions.suspicion(self.node_id, leader) else {
-            return false;
-        };
-        let (_, known) = self.raft.election_state();
-        // The failure detector always suspects an old version that has no detector. Raft heartbeats show that such a
-        // node is alive.
-        let recent = known.heard_age_max.min(suspicion.since.elapsed());
-        let is_alive = suspicion.boot == 0 && known.heard_age.is_some_and(|age| age < recent);
-        !is_alive && suspicions.is_suspected(leader, &known.voters)
-    }
-
-    fn leads(&self, leader: NodeId) -> bool {
-        leader == self.node_id
     }
 }
 

@@ -1,6 +1,3 @@
 //! Deliberate bugs that the tests must detect. These are too long to be inline in `planted!`.
 
 pub(crate) mod elections;
-pub(crate) mod log;
-pub(crate) mod placement;
-pub(crate) mod state;

@@ -33,6 +33,8 @@ mod log_store;
 mod messages;
 mod network;
 pub mod offline;
+#[cfg(feature = "planted-bugs")]
+pub(crate) mod planted;
 mod propose;
 mod purge;
 mod read_index;
@@ -286,7 +288,7 @@ impl RaftGroup {
             let machine = GroupStateMachine::open(group_id, store, version_cache)?
                 .watched_by(stall_monitor.clone());
             #[cfg(feature = "planted-bugs")]
-            let machine = crate::planted::state::opened(machine, &log, node_id);
+            let machine = crate::raft::planted::state::opened(machine, &log, node_id);
             let timing = Arc::new(timing::Timing::new(tuning.clone()));
             let synced = Arc::new(synced::Synced::new(node_id));
             let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());

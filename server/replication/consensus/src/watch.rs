@@ -15,7 +15,7 @@
 //!         └───────── writes ─────────────────▶ store: revision index and versions
 //! ```
 //!
-//! In the table, `api/` is `server/api/services/src/etcd/`, and `mvcc/` is `server/storage/mvcc/src/`.
+//! In the table, `api/` is `server/api/etcd/src/`, and `mvcc/` is `server/storage/mvcc/src/`.
 //!
 //! | file | part |
 //! | --- | --- |

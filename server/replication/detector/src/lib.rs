@@ -12,6 +12,10 @@
 //!
 //! Detection is per pair of nodes, not per group. [`Suspicions`] holds this node's knowledge at one moment. A new value
 //! is published after every relevant change.
+//!
+//! The timeout for a peer is the sum of 200 ms, the round trip plus four deviations, and twice the recent scheduling
+//! delay of both detectors. A node ignores silence during its own pauses. A peer is dead once half of the other nodes
+//! have seen its outage for long enough and none sees it work, so a change of leaders does not restart that count.
 
 pub mod limits;
 mod machine;

@@ -18,6 +18,13 @@
 //!
 //! The other files describe and measure. Votes compare logs, and no read depends on a lease. So a wrong decision costs
 //! only an election.
+//!
+//! One function, `successor`, ranks the voters for elections, hand-overs and placement. A leader hands over by itself
+//! only to a strictly fitter voter, so no two rules can fight. `tests/scripts` has the scenarios.
+//!
+//! The times of an election grow with the round trip, the sync time of a quorum, and the pauses that several voters
+//! share (`view.rs`). openraft cannot change its timers, so they are very long, and Raft's election timeout runs in
+//! [`Leadership`]. It needs neither the detector nor polls.
 
 mod backlog;
 mod distance;

@@ -8,11 +8,15 @@ use crate::exit::warn;
 /// Sets the default keyspace of a user who was just added. If that is refused, the user is deleted again, because its
 /// clients would use `default`.
 pub async fn give_to_new(client: &Client, user: &str, keyspace: &str) -> Result<()> {
-    let Err(error) = client.user_set_default_keyspace(user, Some(keyspace)).await else {
+    let Err(error) = client
+        .admin()
+        .user_set_default_keyspace(user, Some(keyspace))
+        .await
+    else {
         warn_if_unusable(client, user).await;
         return Ok(());
     };
-    if error.effect() != Effect::None || client.user_delete(user).await.is_err() {
+    if error.effect() != Effect::None || client.admin().user_delete(user).await.is_err() {
         warn(format_args!(
             "user {user:?} was added; set its default keyspace with `holdfastctl user set-default-keyspace`"
         ));
@@ -28,22 +32,22 @@ pub async fn warn_if_unusable(client: &Client, user: &str) {
 }
 
 async fn check(client: &Client, user: &str) -> Result<()> {
-    let Some(keyspace) = client.user_default_keyspace(user).await? else {
+    let Some(keyspace) = client.admin().user_default_keyspace(user).await? else {
         return Ok(());
     };
-    let described = client.describe_keyspace(&keyspace).await;
+    let described = client.admin().describe_keyspace(&keyspace).await;
     if described.is_err_and(|error| matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))) {
         warn(format_args!(
             "warning: keyspace {keyspace:?} does not exist; the requests of this user fail until you create it"
         ));
     }
-    if !client.auth_status().await?.enabled {
+    if !client.admin().auth_status().await?.enabled {
         warn("warning: a default keyspace has no effect until you run `auth enable`");
     }
-    let roles = client.user_get(user).await?;
+    let roles = client.admin().user_get(user).await?;
     for role in &roles {
         let reaches = |all: Vec<KeyspacePermission>| all.iter().any(|it| it.keyspace == keyspace);
-        if role == ROOT || reaches(client.role_get(role).await?) {
+        if role == ROOT || reaches(client.admin().role_get(role).await?) {
             return Ok(());
         }
     }

@@ -134,15 +134,15 @@ pub async fn run(
 ) -> Result<(), Failure> {
     match command {
         RoleCommand::Add { role } => {
-            client.role_add(&role).await?;
+            client.admin().role_add(&role).await?;
             done(screen, format!("Role {role} created"))
         }
         RoleCommand::Delete { role } => {
-            client.role_delete(&role).await?;
+            client.admin().role_delete(&role).await?;
             done(screen, format!("Role {role} deleted"))
         }
         RoleCommand::Get { role } => show(client, &role, screen).await,
-        RoleCommand::List => list(screen, "roles", &client.role_list().await?),
+        RoleCommand::List => list(screen, "roles", &client.admin().role_list().await?),
         RoleCommand::GrantPermission { role, access, keys } => {
             let (key, range_end) = keys.range(screen.encoding)?;
             let perm_type = match access {
@@ -155,7 +155,10 @@ pub async fn run(
                 key,
                 range_end,
             };
-            client.role_grant_permission(&role, permission).await?;
+            client
+                .admin()
+                .role_grant_permission(&role, permission)
+                .await?;
             if let Ok(keyspace) = client.keyspace_name().await {
                 warn_if_missing(client, &keyspace, "permission").await;
             }
@@ -164,7 +167,10 @@ pub async fn run(
         RoleCommand::RevokePermission { role, keys } => {
             let (key, end) = keys.range(screen.encoding)?;
             let keys = describe(&key, &end, screen.encoding);
-            client.role_revoke_permission(&role, key, end).await?;
+            client
+                .admin()
+                .role_revoke_permission(&role, key, end)
+                .await?;
             done(
                 screen,
                 format!("Permission of {keys} is revoked from role {role}"),
@@ -172,7 +178,7 @@ pub async fn run(
         }
         RoleCommand::GrantRight(args) => {
             let (role, right) = (&args.role, args.right()?);
-            client.role_grant_right(role, right.clone()).await?;
+            client.admin().role_grant_right(role, right.clone()).await?;
             let granted = format!("Right {right} is granted to role {role}");
             let Some(keyspace) = &args.owned else {
                 // Unlike for a permission, --keyspace does not limit it.
@@ -183,7 +189,10 @@ pub async fn run(
         }
         RoleCommand::RevokeRight(args) => {
             let (role, right) = (&args.role, args.right()?);
-            client.role_revoke_right(role, right.clone()).await?;
+            client
+                .admin()
+                .role_revoke_right(role, right.clone())
+                .await?;
             done(screen, format!("Right {right} is revoked from role {role}"))
         }
     }
@@ -191,7 +200,7 @@ pub async fn run(
 
 /// The grant is already made, so the command succeeds even if this check fails.
 async fn warn_if_missing(client: &Client, keyspace: &str, granted: &str) {
-    if let Err(error) = client.describe_keyspace(keyspace).await
+    if let Err(error) = client.admin().describe_keyspace(keyspace).await
         && matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))
     {
         warn(format_args!(
@@ -215,12 +224,12 @@ pub async fn show(client: &Client, role: &str, screen: &mut Screen) -> Result<()
     if role == ROOT && screen.format != Format::Json {
         return screen.line("Role root\nEverything, in all keyspaces");
     }
-    let (held, encoding) = (client.role_get(role).await?, screen.encoding);
+    let (held, encoding) = (client.admin().role_get(role).await?, screen.encoding);
     let held = || {
         held.iter()
             .filter_map(|it| Some((&it.keyspace, it.perm.as_ref()?)))
     };
-    let rights = client.role_rights(role).await?;
+    let rights = client.admin().role_rights(role).await?;
     if screen.format == Format::Json {
         let permissions = held().map(|(keyspace, it)| {
             json!({

@@ -144,7 +144,7 @@ impl Mirror<'_> {
             return true;
         }
         for endpoint in self.source.endpoints() {
-            let status = self.source.status(&endpoint.url).await;
+            let status = self.source.admin().status(&endpoint.url).await;
             if !status.is_ok_and(|status| is_progress_reliable(&status.version)) {
                 return false;
             }

@@ -56,7 +56,12 @@ impl Mirror<'_> {
                 "it has other keys, whose old versions would be compacted; --raise-revision always accepts that",
             ));
         }
-        self.raised_to = self.destination.client.raise_revision(above).await?;
+        self.raised_to = self
+            .destination
+            .client
+            .admin()
+            .raise_revision(above)
+            .await?;
         Ok(None)
     }
 

@@ -42,12 +42,12 @@ pub async fn run(
 ) -> Result<Code, Failure> {
     let paused_for_ms = match command {
         AutopilotCommand::Pause { time } => {
-            client.pause_autopilot(time).await?;
+            client.admin().pause_autopilot(time).await?;
             warn_of_older_nodes(client).await;
             (time.as_millis() as u64).max(1)
         }
-        AutopilotCommand::Resume => client.resume_autopilot().await.map(|()| 0)?,
-        AutopilotCommand::Status => client.node_list().await?.paused_for_ms,
+        AutopilotCommand::Resume => client.admin().resume_autopilot().await.map(|()| 0)?,
+        AutopilotCommand::Status => client.admin().node_list().await?.paused_for_ms,
     };
     if screen.format == Format::Json {
         screen.json(&json!({ "is_paused": paused_for_ms > 0, "paused_for_ms": paused_for_ms }))?;
@@ -59,7 +59,7 @@ pub async fn run(
 }
 
 async fn warn_of_older_nodes(client: &Client) {
-    let nodes = client.nodes().await.unwrap_or_default();
+    let nodes = client.admin().nodes().await.unwrap_or_default();
     let quick = client.with_timeout(Duration::from_secs(1));
     for (node, answer) in Features::ask(&quick, &nodes).await.0 {
         if answer.is_err_and(|error| is_unsupported(&error)) {

@@ -25,12 +25,17 @@ pub struct DrillsArgs {
 }
 
 pub async fn run(client: &Client, args: &DrillsArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let drills = client.drills().await?;
+    let drills = client.admin().drills().await?;
     let results = drills
         .iter()
         .flat_map(|drill| drill.results.iter().map(move |it| (&drill.scenario, it)));
     if args.markdown {
-        let keyspaces = client.keyspaces().await?.into_iter().map(|it| it.name);
+        let keyspaces = client
+            .admin()
+            .keyspaces()
+            .await?
+            .into_iter()
+            .map(|it| it.name);
         screen.line(format!(
             "# Drills\n\n{}",
             scoreboard(&drills, &keyspaces.collect())

@@ -58,7 +58,7 @@ fn point_in_time(text: &str) -> Result<SystemTime, String> {
 }
 
 pub async fn run(client: &Client, args: &EventsArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let answer = client.events(args.since).await?;
+    let answer = client.admin().events(args.since).await?;
     let mut events = answer.events;
     events.retain(|event| {
         (args.kind.is_empty() || args.kind.contains(&event.kind))

@@ -46,7 +46,8 @@ pub fn is_unsupported(error: &Error) -> bool {
 impl Features {
     pub async fn ask<'a>(client: &Client, nodes: impl IntoIterator<Item = &'a Node>) -> Self {
         let nodes = nodes.into_iter();
-        let asked = nodes.map(async |node| (node.id, client.features(&node.client_url).await));
+        let asked =
+            nodes.map(async |node| (node.id, client.admin().features(&node.client_url).await));
         Self(join_all(asked).await.into_iter().collect())
     }
 
@@ -94,7 +95,7 @@ pub async fn run(
     command: FeatureCommand,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let nodes = client.nodes().await?;
+    let nodes = client.admin().nodes().await?;
     let features = Features::ask(client, &nodes).await;
     if features.0.values().all(Result::is_err) {
         let errors = features.0.into_values().filter_map(Result::err);
@@ -161,7 +162,7 @@ async fn enable(client: &Client, features: &Features, name: &str) -> Result<(), 
             known.join(", ")
         )));
     }
-    match client.enable_feature(name).await {
+    match client.admin().enable_feature(name).await {
         // The request reached an older node that does not support it, so the client must explain which nodes lack the
         // feature.
         Err(error) if is_unsupported(&error) => {

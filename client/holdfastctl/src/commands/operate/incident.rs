@@ -73,14 +73,16 @@ pub async fn run(
 ) -> Result<Code, Failure> {
     let is_json = screen.format == Format::Json;
     match command {
-        IncidentCommand::List => list(&client.incidents().await?, screen)?,
+        IncidentCommand::List => list(&client.admin().incidents().await?, screen)?,
         IncidentCommand::Show { id } if is_json => {
-            screen.json(&json(&client.incident(&id).await?))?
+            screen.json(&json(&client.admin().incident(&id).await?))?
         }
-        IncidentCommand::Show { id } => show(&client.incident(&id).await?, screen)?,
-        IncidentCommand::Report { id } => screen.line(report(&client.incident(&id).await?))?,
+        IncidentCommand::Show { id } => show(&client.admin().incident(&id).await?, screen)?,
+        IncidentCommand::Report { id } => {
+            screen.line(report(&client.admin().incident(&id).await?))?
+        }
         IncidentCommand::Note { id, text } => {
-            let id = client.add_incident_note(&id, &text).await?;
+            let id = client.admin().add_incident_note(&id, &text).await?;
             if is_json {
                 screen.json(&json!({ "id": id }))?;
             } else {

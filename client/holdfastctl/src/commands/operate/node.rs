@@ -111,7 +111,7 @@ pub async fn run(
     command: NodeCommand,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let list = client.node_list().await?;
+    let list = client.admin().node_list().await?;
     let outcome = match command {
         NodeCommand::List => return show(&list, screen).map(|()| Code::Ok),
         NodeCommand::Add(args) => change::add(client, &list, &args, screen).await?,

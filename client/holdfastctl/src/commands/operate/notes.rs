@@ -42,7 +42,7 @@ impl Notes {
         }
         let quick = client.with_timeout(TIMEOUT);
         let warnings = nodes.values().map(async |node| {
-            let warnings = quick.warnings(&node.client_url).await;
+            let warnings = quick.admin().warnings(&node.client_url).await;
             (node.id, warnings.unwrap_or_default())
         });
         let metrics = nodes.values().map(async |node| {
@@ -50,7 +50,7 @@ impl Notes {
             Some((node.id, metrics.ok()?))
         });
         let (list, features, switches, mut warnings, metrics) = tokio::join!(
-            quick.node_list(),
+            quick.admin().node_list(),
             Features::ask(&quick, nodes.values()),
             Switches::ask(client, nodes.values()),
             join_all(warnings),
@@ -72,7 +72,11 @@ impl Notes {
     /// that may be what it warns of.
     pub async fn ask_at(&mut self, client: &Client, node: u64, endpoint: &str) {
         if !self.warnings.contains_key(&node)
-            && let Ok(warnings) = client.with_timeout(TIMEOUT).warnings(endpoint).await
+            && let Ok(warnings) = client
+                .with_timeout(TIMEOUT)
+                .admin()
+                .warnings(endpoint)
+                .await
             && !warnings.is_empty()
         {
             self.warnings.insert(node, warnings);

@@ -55,7 +55,7 @@ pub struct ClusterState {
 
 /// Returns how long the process of a node has been running. Fails during a stall, when the node does not report it.
 pub async fn uptime(client: &Client, node: &Node) -> Result<Duration, String> {
-    let seen = client.peers(&node.client_url).await;
+    let seen = client.admin().peers(&node.client_url).await;
     let seen = seen.map_err(|error| format!("it does not answer: {error}"))?;
     let own = seen.peers.iter().find(|peer| peer.node_id == seen.node_id);
     let own = own.filter(|own| own.state() == PeerState::Alive);
@@ -84,9 +84,9 @@ pub fn holds(keyspace: &PlacedKeyspace, node: u64) -> bool {
 impl ClusterState {
     pub async fn fetch(client: &Client) -> Result<Self, Error> {
         let (nodes, overview, members) = tokio::join!(
-            client.nodes(),
-            client.placement_overview(),
-            client.node_list()
+            client.admin().nodes(),
+            client.admin().placement_overview(),
+            client.admin().node_list()
         );
         let (nodes, overview) = (nodes?, overview?);
         let members = match members {
@@ -94,7 +94,7 @@ impl ClusterState {
             members => Some(members?),
         };
         let groups = nodes.iter().map(async |node| {
-            let groups = client.groups(&node.client_url).await;
+            let groups = client.admin().groups(&node.client_url).await;
             (node.id, groups.map_err(|error| error.to_string()))
         });
         let groups = join_all(groups).await.into_iter().collect();

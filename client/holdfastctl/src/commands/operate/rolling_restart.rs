@@ -256,7 +256,7 @@ impl Roll<'_> {
     /// Adds an event to the cluster. A roll must work without that: on an older version, or to regain a quorum.
     async fn record(&self, step: &Step, text: String) {
         let quick = self.client.with_timeout(RECORD_TIMEOUT);
-        if let Err(error) = quick.record_roll(&step.name, &text).await
+        if let Err(error) = quick.admin().record_roll(&step.name, &text).await
             && !is_unsupported(&error)
         {
             warn(format_args!(

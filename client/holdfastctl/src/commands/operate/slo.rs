@@ -26,7 +26,7 @@ pub struct SloArgs {
 }
 
 pub async fn run(client: &Client, args: &SloArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let answer = client.budgets().await?;
+    let answer = client.admin().budgets().await?;
     let mut budgets = answer.budgets;
     let has_budget = |name: &&String| budgets.iter().any(|it| it.keyspace == **name);
     if let Some(name) = args.names.iter().find(|name| !has_budget(name)) {
@@ -63,7 +63,7 @@ pub async fn run(client: &Client, args: &SloArgs, screen: &mut Screen) -> Result
 
 /// Fails if any error budget is exhausted. Succeeds on older nodes, which do not track budgets.
 pub(super) async fn require_budgets(client: &Client) -> Result<(), Failure> {
-    let budgets = match client.budgets().await {
+    let budgets = match client.admin().budgets().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(()),
         answer => answer?.budgets,
     };

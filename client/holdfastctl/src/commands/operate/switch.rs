@@ -64,7 +64,7 @@ impl Switches {
         }
         let asked = nodes
             .iter()
-            .map(async |node| (node.clone(), quick.switches(&node.client_url).await));
+            .map(async |node| (node.clone(), quick.admin().switches(&node.client_url).await));
         Self(join_all(asked).await)
     }
 
@@ -158,7 +158,7 @@ pub async fn run(
     command: SwitchCommand,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let nodes = client.nodes().await?;
+    let nodes = client.admin().nodes().await?;
     require_own_urls(&nodes)?;
     let switches = match &command {
         SwitchCommand::List => Switches::ask(client, &nodes).await,
@@ -192,7 +192,7 @@ async fn set(
         zone: target.zone.clone().unwrap_or_default(),
         is_off,
     };
-    client.set_switch(request).await?;
+    client.admin().set_switch(request).await?;
     let waiter = Waiter::new("waiting for the nodes".to_owned(), FOLLOW_TIMEOUT);
     let advice = "the change is recorded, and a node follows it when it has caught up";
     let mut waiter = waiter.on_timeout(Code::AtRisk, advice);

@@ -216,7 +216,7 @@ pub async fn run(
 /// Returns the Holdfast version of each node that answers.
 async fn versions(client: &Client, cluster: &ClusterState) -> BTreeMap<u64, String> {
     let asked = cluster.nodes.iter().map(async |node| {
-        let status = client.status(&node.client_url).await.ok()?;
+        let status = client.admin().status(&node.client_url).await.ok()?;
         // Older nodes report their Holdfast version in etcd's `version` field.
         let own = Some(status.holdfast_version).filter(|version| !version.is_empty());
         Some((node.id, own.unwrap_or(status.version)))

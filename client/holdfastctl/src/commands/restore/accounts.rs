@@ -13,7 +13,7 @@ use crate::{args::Global, exit::warn};
 
 /// Returns whether a cluster has authentication on. Returns `None` if that is unknown, as with etcd before 3.5.
 async fn is_protected(client: &Client) -> Option<bool> {
-    match client.auth_status().await {
+    match client.admin().auth_status().await {
         Ok(status) => Some(status.enabled),
         Err(error) => matches!(error.kind(), ErrorKind::Denied(_)).then_some(true),
     }
@@ -37,9 +37,9 @@ pub async fn for_snapshot(
     needs_quorum: bool,
 ) -> holdfast_client::Result<Option<BackupAccounts>> {
     let accounts = if needs_quorum {
-        client.accounts().await
+        client.admin().accounts().await
     } else {
-        client.accounts_without_quorum().await
+        client.admin().accounts_without_quorum().await
     };
     match accounts {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
@@ -54,7 +54,7 @@ pub async fn for_snapshot(
 
 /// Returns the users and roles of a cluster. An older version gives no hashes of passwords.
 pub async fn of_cluster(client: &Client) -> holdfast_client::Result<BackupAccounts> {
-    match client.accounts().await {
+    match client.admin().accounts().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {}
         accounts => return accounts,
     }
@@ -65,16 +65,16 @@ pub async fn of_cluster(client: &Client) -> holdfast_client::Result<BackupAccoun
         is_enabled,
         ..Default::default()
     };
-    for name in client.user_list().await? {
-        let roles = client.user_get(&name).await?;
+    for name in client.admin().user_list().await? {
+        let roles = client.admin().user_get(&name).await?;
         accounts.users.push(User {
             name,
             roles,
             ..Default::default()
         });
     }
-    for name in client.role_list().await? {
-        let permissions = client.role_get(&name).await?;
+    for name in client.admin().role_list().await? {
+        let permissions = client.admin().role_get(&name).await?;
         accounts.roles.push(Role {
             name,
             permissions,
@@ -85,7 +85,7 @@ pub async fn of_cluster(client: &Client) -> holdfast_client::Result<BackupAccoun
 }
 
 async fn raise_revision(client: &Client, above: u64) -> holdfast_client::Result<()> {
-    match client.auth_raise_revision(above).await {
+    match client.admin().auth_raise_revision(above).await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
             warn(
                 "warning: the auth revision stays, because the node runs an older version; if auth.token has the key of \
@@ -101,8 +101,10 @@ pub async fn add(client: &Client, additions: &[Addition]) -> holdfast_client::Re
     for addition in additions {
         match addition {
             Addition::Revision { above } => raise_revision(client, *above).await,
-            Addition::Right { role, right } => client.role_grant_right(role, right.clone()).await,
-            Addition::Role { role } => client.role_add(role).await,
+            Addition::Right { role, right } => {
+                client.admin().role_grant_right(role, right.clone()).await
+            }
+            Addition::Role { role } => client.admin().role_add(role).await,
             Addition::Permission {
                 role,
                 keyspace,
@@ -110,22 +112,31 @@ pub async fn add(client: &Client, additions: &[Addition]) -> holdfast_client::Re
             } => {
                 client
                     .keyspace(keyspace)?
+                    .admin()
                     .role_grant_permission(role, permission.clone())
                     .await
             }
             Addition::User {
                 user,
                 password_hash,
-            } if password_hash.is_empty() => client.user_add(user, Password::None).await,
+            } if password_hash.is_empty() => client.admin().user_add(user, Password::None).await,
             Addition::User {
                 user,
                 password_hash,
-            } => client.user_add(user, Password::Hash(password_hash)).await,
-            Addition::DefaultKeyspace { user, keyspace } => {
-                client.user_set_default_keyspace(user, Some(keyspace)).await
+            } => {
+                client
+                    .admin()
+                    .user_add(user, Password::Hash(password_hash))
+                    .await
             }
-            Addition::Grant { user, role } => client.user_grant_role(user, role).await,
-            Addition::Enable => client.auth_enable().await,
+            Addition::DefaultKeyspace { user, keyspace } => {
+                client
+                    .admin()
+                    .user_set_default_keyspace(user, Some(keyspace))
+                    .await
+            }
+            Addition::Grant { user, role } => client.admin().user_grant_role(user, role).await,
+            Addition::Enable => client.admin().auth_enable().await,
         }?;
     }
     Ok(())

@@ -48,14 +48,14 @@ impl Cluster for Remote {
 
     fn load(&self, keyspace: &str, request: LoadRequest) -> BoxFuture<'static, Result<(), Error>> {
         let client = self.client.keyspace(keyspace);
-        Box::pin(async move { client?.load(request).await })
+        Box::pin(async move { client?.admin().load(request).await })
     }
 }
 
 impl Recorder for Remote {
     fn restores(&self) -> BoxFuture<'_, Result<Option<RestoreLog>, Error>> {
         Box::pin(async move {
-            match self.client.restores().await {
+            match self.client.admin().restores().await {
                 Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(None),
                 log => log.map(Some),
             }
@@ -63,12 +63,13 @@ impl Recorder for Remote {
     }
 
     fn record(&self, log: RestoreLog) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(self.client.record_restores(log))
+        Box::pin(self.client.admin().record_restores(log))
     }
 
     fn drop_keyspace(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.client
+                .admin()
                 .drop_keyspace(&name, &name, true)
                 .await
                 .map(drop)
@@ -81,9 +82,13 @@ impl Recorder for Remote {
         settings: KeyspaceSettings,
     ) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            self.client.create_keyspace(&name, settings.clone()).await?;
+            self.client
+                .admin()
+                .create_keyspace(&name, settings.clone())
+                .await?;
             // A create fills in the survival goal. The next restore would take that for an operator's choice.
             self.client
+                .admin()
                 .alter_keyspace(&name, settings, &["survive"])
                 .await?;
             Ok(())
@@ -101,7 +106,7 @@ impl Remote {
     }
 
     pub async fn of(client: &Client) -> Result<Self, Failure> {
-        let mut facts = match client.restore_facts().await {
+        let mut facts = match client.admin().restore_facts().await {
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Default::default(),
             facts => facts?,
         };
@@ -139,8 +144,8 @@ impl Remote {
                 },
             )
         };
-        let keyspaces = stream::iter(self.client.keyspaces().await?).map(keyspace);
-        let nodes = self.client.nodes().await?;
+        let keyspaces = stream::iter(self.client.admin().keyspaces().await?).map(keyspace);
+        let nodes = self.client.admin().nodes().await?;
         let voters = nodes.iter().filter(|it| it.role() != MemberRole::Reader);
         let mut live = Live {
             now_ms: time::now_ms(),
@@ -172,7 +177,12 @@ impl Remote {
 
     /// Adds the history that the leader of each keyspace reports.
     pub async fn add_histories(&self, live: &mut Live) {
-        let activity = self.client.with_timeout(FACT_TIMEOUT).activity().await;
+        let activity = self
+            .client
+            .with_timeout(FACT_TIMEOUT)
+            .admin()
+            .activity()
+            .await;
         for reported in activity.unwrap_or_default().keyspaces {
             if let Some(keyspace) = live.keyspaces.get_mut(&reported.name) {
                 let backup = reported.state.and_then(|it| it.backup);
@@ -186,11 +196,12 @@ impl Remote {
         let (client, name) = (self.client.clone(), keyspace.to_owned());
         Source::streamed(move || {
             let client = client.keyspace(&name);
-            let chunks = stream::once(async move { client?.snapshot().await }).map_ok(|snapshot| {
-                stream::try_unfold(snapshot, |mut snapshot| async move {
-                    Ok::<_, Error>(snapshot.message().await?.map(|chunk| (chunk, snapshot)))
-                })
-            });
+            let chunks =
+                stream::once(async move { client?.admin().snapshot().await }).map_ok(|snapshot| {
+                    stream::try_unfold(snapshot, |mut snapshot| async move {
+                        Ok::<_, Error>(snapshot.message().await?.map(|chunk| (chunk, snapshot)))
+                    })
+                });
             chunks
                 .try_flatten()
                 .map_err(|error| io::Error::other(error).into())
@@ -202,11 +213,11 @@ impl Remote {
 async fn send(client: &Client, request: RestoreRequest) -> Result<RestoreResponse, Error> {
     let begin = request.begin.clone().unwrap_or_default();
     let is_switch = request.staged_group_id != 0;
-    match client.restore(request).await {
+    match client.admin().restore(request).await {
         Err(error) if !is_switch && matches!(error.kind(), ErrorKind::Unsupported(_)) => {
             Ok(RestoreResponse {
                 deletes_data: begin.replace,
-                begun: Some(client.begin_restore(begin).await?),
+                begun: Some(client.admin().begin_restore(begin).await?),
                 staging_keyspace: String::new(),
             })
         }
@@ -219,9 +230,10 @@ pub async fn explain(client: &Client, name: &str, error: Error) -> Failure {
     if !error.is_retryable() {
         return error.into();
     }
-    let (Ok((keyspace, _)), Ok(list)) =
-        tokio::join!(client.describe_keyspace(name), client.node_list())
-    else {
+    let (Ok((keyspace, _)), Ok(list)) = tokio::join!(
+        client.admin().describe_keyspace(name),
+        client.admin().node_list()
+    ) else {
         return error.into();
     };
     let down = list.members.into_iter().filter(|it| !it.is_up);

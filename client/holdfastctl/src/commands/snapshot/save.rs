@@ -121,9 +121,9 @@ impl Quorum {
     async fn snapshot(&mut self, client: &Client) -> Result<SnapshotStream, Failure> {
         let ask = |needs_quorum| async move {
             if needs_quorum {
-                client.snapshot().await
+                client.admin().snapshot().await
             } else {
-                client.snapshot_without_quorum().await
+                client.admin().snapshot_without_quorum().await
             }
         };
         self.ask(ask).await
@@ -133,13 +133,13 @@ impl Quorum {
 /// Returns the names of the keyspaces that serve clients.
 async fn names(client: &Client, needs_quorum: bool) -> holdfast_client::Result<Vec<String>> {
     if !needs_quorum {
-        let known = client.activity().await?.keyspaces.into_iter();
+        let known = client.admin().activity().await?.keyspaces.into_iter();
         return Ok(known
             .filter(|it| it.kept_until_ms == 0)
             .map(|it| it.name)
             .collect());
     }
-    let all = client.keyspaces().await?.into_iter();
+    let all = client.admin().keyspaces().await?.into_iter();
     Ok(all
         .filter(|it| it.is_backed_up())
         .map(|it| it.name)

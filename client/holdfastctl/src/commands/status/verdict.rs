@@ -32,7 +32,7 @@ pub(super) async fn judge(
     for _ in 0..SECOND_LOOKS {
         if may_be_changing_leader(overview) {
             tokio::time::sleep(SECOND_LOOK_AFTER).await;
-            if let Ok(later) = client.placement_overview().await {
+            if let Ok(later) = client.admin().placement_overview().await {
                 *overview = later;
             }
         }
@@ -63,7 +63,7 @@ async fn wider_overview(
     let others = rows
         .iter()
         .filter(|(id, row)| **id != first.node_id && row.status.is_ok());
-    let asked = others.map(|(_, row)| client.placement_overview_at(&row.endpoint));
+    let asked = others.map(|(_, row)| client.admin().placement_overview_at(&row.endpoint));
     let widest = join_all(asked)
         .await
         .into_iter()
@@ -116,7 +116,7 @@ async fn stays_out_because(
     overview: &OverviewResponse,
 ) -> Option<String> {
     let client = client.with_timeout(DOWN_ANSWERS_WITHIN);
-    let groups = client.groups(url).await.ok()?;
+    let groups = client.admin().groups(url).await.ok()?;
     // A wiped node has the id of its configuration, which the cluster may have replaced long ago.
     let is_other_member =
         groups.node_id != id && overview.nodes.iter().any(|it| it.id == groups.node_id);
@@ -129,6 +129,7 @@ async fn url_fault(client: &Client, call: &Call, row: Option<&Row>) -> Option<St
         None => {
             client
                 .with_timeout(SECOND_OPINION_WITHIN)
+                .admin()
                 .status(&call.url)
                 .await
         }

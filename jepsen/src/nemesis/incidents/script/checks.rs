@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::{ANSWERS_WITHIN, Ended, Outcome, PLACED_WITHIN, Script};
 use crate::{
-    evidence::span::is_write,
     history::{Event, KeyspaceId, Kind, NodeId, What},
     nemesis::member_list::Roster,
+    span::is_write,
     workload::store::REFUSALS,
 };
 

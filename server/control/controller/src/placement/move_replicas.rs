@@ -40,7 +40,7 @@ pub async fn members_here(
     request: peer::MembersRequest,
 ) -> peer::MembersResponse {
     let members = match keyspaces.by_id(request.group_id) {
-        Some(group) => group.confirmed_members().await,
+        Some(group) => group.members().confirmed_members().await,
         None => None,
     };
     peer::MembersResponse {
@@ -76,6 +76,7 @@ pub async fn change_members_here(
     let learners: BTreeSet<NodeId> = request.learners.into_iter().collect();
     let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
     let changed = group
+        .members()
         .change_members((&voters, &learners), change, deadline)
         .await;
     refused(

@@ -191,7 +191,7 @@ impl Reports {
 
     /// Returns the node that runs the placement controller, as far as this node knows.
     fn decided_by(&self) -> Option<NodeId> {
-        self.registry.system()?.proven_leader()
+        self.registry.system()?.reads().proven_leader()
     }
 
     /// Returns the reasons for a keyspace's leader and voters, and the controller's next step.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use holdfast_consensus::raft::{GroupId, NodeId};
 use holdfast_proto::v1::{Keyspace, Roster};
 
-use crate::{changed::Changed, registry::Contents};
+use crate::{changed::Changed, records::Contents};
 
 /// The state after a pass that left nothing to do.
 pub(super) struct Settled {

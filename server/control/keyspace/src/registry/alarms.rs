@@ -9,8 +9,8 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{ChangeError, Registry, records::alarms_of};
-use crate::limits;
+use super::Registry;
+use crate::{error::ChangeError, limits, records::alarms_of};
 
 impl Registry {
     /// Returns the alarms that a group must enforce, according to the local registry.

@@ -20,8 +20,12 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{ChangeError, Contents, ReadError, Registry, records};
-use crate::replacement::{self, Switch};
+use super::Registry;
+use crate::{
+    error::{ChangeError, ReadError},
+    records::{self, Contents},
+    replacement::{self, Switch},
+};
 
 const SETTINGS: &str = "backup/settings";
 const SECRET: &str = "backup/secret";
@@ -79,6 +83,12 @@ impl Registry {
     pub fn restores(&self) -> Result<RestoreLog, ChangeError> {
         let (log, version) = self.decoded_record(RESTORES)?;
         Ok(RestoreLog { version, ..log })
+    }
+
+    /// Reads the records of restores linearizably.
+    pub async fn read_restores(&self, deadline: Instant) -> Result<RestoreLog, ChangeError> {
+        self.read(deadline).await?;
+        self.restores()
     }
 
     /// Writes the records of restores unless they have changed since `log` was read. Returns whether it did.

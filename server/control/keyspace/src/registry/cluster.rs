@@ -13,14 +13,13 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{
-    ChangeError, ReadError, Registry,
-    records::{PAUSE, ROSTER, SWITCHES, decode, delete_range, put, stored, unconditional},
-};
+use super::Registry;
 use crate::{
     SYSTEM, SYSTEM_GROUP,
+    error::{ChangeError, ReadError},
     events::{self, Kind, wall_clock_ms},
     limits,
+    records::{PAUSE, ROSTER, SWITCHES, decode, delete_range, put, stored, unconditional},
     switches::{Mechanism, state_name},
 };
 

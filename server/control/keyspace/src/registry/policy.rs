@@ -18,8 +18,12 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{ChangeError, ReadError, Registry, records, revocations::REVOCATION};
-use crate::roster::features;
+use super::{Registry, revocations::REVOCATION};
+use crate::{
+    error::{ChangeError, ReadError},
+    records,
+    roster::features,
+};
 
 const POLICY: &str = "auth/policy";
 const AFTER_REVOCATION: &str = "auth/revocation\0";

@@ -16,11 +16,14 @@ use holdfast_proto::{
     v1::Roster,
 };
 
-use super::{
-    ChangeError, ReadError, Registry,
+use super::Registry;
+use crate::{
+    error::{ChangeError, ReadError},
+    limits,
     records::{delete_range, put, stored, unchanged},
+    roster::features,
+    stale_rights,
 };
-use crate::{limits, roster::features, stale_rights};
 
 pub(super) const REVOCATION: &str = "auth/revocation";
 const SEEN: &str = "auth/seen/";

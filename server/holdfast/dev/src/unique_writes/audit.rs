@@ -79,7 +79,7 @@ impl AuditedNode {
     pub async fn hash(&self, revision: i64) -> Result<(u32, i64)> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            match self.client.hash_kv(&self.url, revision).await {
+            match self.client.admin().hash_kv(&self.url, revision).await {
                 Ok(hash) => return Ok((hash.hash, hash.hash_revision)),
                 Err(error) if error.is_retryable() && Instant::now() < deadline => {}
                 Err(error) => {

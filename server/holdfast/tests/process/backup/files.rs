@@ -23,7 +23,7 @@ use crate::{
 fn a_value_above_the_limit_is_refused_before_anything_changes() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |it| it.limits.request_bytes_max = 2048).await;
-        let snapshot = include_bytes!("../../../../control/backup/testdata/etcd-3.5.db");
+        let snapshot = include_bytes!("../../../../control/backup/archive/testdata/etcd-3.5.db");
         fs::write(cluster.dir().join("etcd.db"), snapshot).unwrap();
         assert_eq!(ctl(&cluster, "snapshot status etcd.db").await["keys"], 43);
         let client = cluster.client(1).await;

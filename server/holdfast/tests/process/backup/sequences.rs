@@ -1,6 +1,6 @@
 //! The model of `holdfast-restore` plays its random sequences against real clusters, through `holdfastctl`.
 
-#[path = "../../../../control/restore/tests/sequences/model/mod.rs"]
+#[path = "../../../../control/backup/restore/tests/sequences/model/mod.rs"]
 mod model;
 mod preload;
 

@@ -7,6 +7,13 @@
 //!   timers, new leaders ───┘         ▲              └─▶ probes of links
 //!                                    └──── their results, as events
 //! ```
+//!
+//! Heartbeats do not show that data passes. When work stands still, the node probes the link with a large message. It
+//! tells its peers the result, its sync time and its other weaknesses (`conditions.rs`), so all voters rank alike.
+//!
+//! The voters sync their votes while the candidate syncs its own, and no voter waits for an election that a poll shows
+//! to be lost. A follower that lacks entries tells a new leader where its log ends, which saves a bisection.
+//! `raft/workarounds.rs` adapts openraft to all this.
 
 mod actions;
 mod conditions;
@@ -180,7 +187,7 @@ impl Failover {
         tick: &Event<'_>,
         polls: &mut Vec<(Arc<Group>, ElectionState)>,
     ) -> (Option<Instant>, View) {
-        let Stepped { actions, view, .. } = group.elector.step(tick.clone());
+        let Stepped { actions, view, .. } = group.replica.elector.step(tick.clone());
         let mut next: Option<Instant> = None;
         for action in actions {
             match action {
@@ -191,9 +198,10 @@ impl Failover {
         }
         let distance = self.distance_to(&view.voters);
         group
+            .replica
             .raft
             .set_distant(distance >= limits::DISTANT_ROUND_TRIP_MIN);
-        if let Some(share) = group.write_share.get() {
+        if let Some(share) = group.quota.write_share.get() {
             share.set_round_trip(distance);
         }
         (next, view)
@@ -205,7 +213,10 @@ impl Failover {
         self.share_conditions(&groups);
         if let Some(any) = groups.first() {
             let leads = |group: &Arc<Group>| group.leadership().borrow().leader == Some(self.me);
-            any.raft.stall_monitor().set_leads(groups.iter().any(leads));
+            any.replica
+                .raft
+                .stall_monitor()
+                .set_leads(groups.iter().any(leads));
         }
         let count_degraded = || groups.iter().filter(|group| group.is_degraded()).count();
         let degraded_before = count_degraded();
@@ -225,8 +236,9 @@ impl Failover {
                 next = next.min(due);
             }
             group
+                .replica
                 .degraded
-                .judge(&view, &group.raft, group.behind_since());
+                .judge(&view, &group.replica.raft, group.reads.behind_since());
         }
         self.needs_distances
             .store(needs_distances, Ordering::Relaxed);

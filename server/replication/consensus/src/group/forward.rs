@@ -6,8 +6,10 @@ use prost::Message;
 
 use super::{
     Group, GroupError,
-    copies::Binding,
-    offer::{Attempt, Offer, UNKNOWN_REQUEST},
+    proposals::{
+        copies::Binding,
+        offer::{Attempt, Offer, UNKNOWN_REQUEST},
+    },
 };
 use crate::raft::{ReadIndexError, takes_long_answer};
 
@@ -23,28 +25,34 @@ impl Group {
                     sender: bound.sender,
                     attempt: bound.attempt,
                 };
-                if self.copies.is_first(binding, self.raft.term()) {
+                if self
+                    .proposals
+                    .copies
+                    .is_first(binding, self.replica.raft.term())
+                {
                     self.forwarded_command(bound.command, Some(bound.term))
                         .await
                 } else {
                     error(Kind::UnknownOutcome, None, "")
                 }
             }
-            Some(forward::Request::ReadIndex(question)) => match self.index_for(question).await {
-                Ok(index) => Reply::ReadIndex(peer::ReadIndexReply { index }),
-                Err(error) => unconfirmed(error),
-            },
+            Some(forward::Request::ReadIndex(question)) => {
+                match self.reads.index_for(question).await {
+                    Ok(index) => Reply::ReadIndex(peer::ReadIndexReply { index }),
+                    Err(error) => unconfirmed(error),
+                }
+            }
             Some(forward::Request::Leases(query)) => {
                 // Boxed, so that this large future does not enlarge the future of every forwarded write.
-                let times = Box::pin(self.lease_times_here(&query)).await;
+                let times = Box::pin(self.leases.lease_times_here(&query)).await;
                 times.map_or_else(unconfirmed, Reply::Leases)
             }
-            Some(forward::Request::Vouch(_)) => match self.raft.log_report().await {
+            Some(forward::Request::Vouch(_)) => match self.replica.raft.log_report().await {
                 Some((report, _)) => Reply::Vouched(report),
                 None => error(Kind::Stopped, None, "the group has stopped"),
             },
             Some(forward::Request::Synced(notice)) => {
-                self.raft.handle_synced(&notice);
+                self.replica.raft.handle_synced(&notice);
                 return peer::ForwardReply { id, reply: None };
             }
             // The transport has decompressed every command that is intact.
@@ -64,10 +72,10 @@ impl Group {
             Ok(decoded) => (Offer::with_encoding(&decoded, command), decoded.ticket),
             Err(unknown) => return error(Kind::Unsupported, None, &unknown.to_string()),
         };
-        let Some(_place) = self.admission.enter(offer.command.len()) else {
+        let Some(_place) = self.proposals.admission.enter(offer.command.len()) else {
             return error(Kind::Overloaded, None, "");
         };
-        match self.offer_here(&offer, term).await {
+        match self.proposals.offer_here(&offer, term).await {
             // The sender would not understand a cut answer. After this error, it looks for the outcome in its own log.
             Attempt::Done(done) if done.answer.result.is_none() && !takes_long_answer(ticket) => {
                 error(Kind::UnknownOutcome, None, "")

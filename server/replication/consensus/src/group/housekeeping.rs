@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_mvcc::Floor;
 
-use super::{Group, versions};
+use super::{Group, members::versions};
 use crate::{limits, raft::Published};
 
 /// How many applied entries the log keeps, so that a lagging follower can catch up without a snapshot.
@@ -61,10 +61,12 @@ fn half_target(first: u64, applied: u64) -> Option<u64> {
 /// Purges the log as needed. Checks it after entries were applied or the free disk space changed, at most once per
 /// [`POLL_INTERVAL`]. Retries a purge that failed.
 async fn purge(group: Weak<Group>, retention: Retention) {
-    let Some((mut published, mut short)) = group
-        .upgrade()
-        .map(|group| (group.raft.shared().watch(), group.raft.disk_space().watch()))
-    else {
+    let Some((mut published, mut short)) = group.upgrade().map(|group| {
+        (
+            group.replica.raft.shared().watch(),
+            group.replica.raft.disk_space().watch(),
+        )
+    }) else {
         return;
     };
     loop {
@@ -77,7 +79,7 @@ async fn purge(group: Weak<Group>, retention: Retention) {
             if group.leadership().borrow().stopped.is_some() {
                 return;
             }
-            group.raft.remove_abandoned_snapshot().await;
+            group.replica.raft.remove_abandoned_snapshot().await;
             group.purge_if_due(retention, is_short).await
         };
         if settled {
@@ -102,11 +104,11 @@ impl Group {
             return true;
         };
         let first = self.log_bounds().0;
-        let live_bytes = self.live_log_bytes();
+        let live_bytes = self.replica.log.live_bytes();
         let held = ((applied + 1).saturating_sub(first), live_bytes);
         let is_urgent = short || is_far_too_long(retention, held);
         // This also notices the followers that have caught up, so it comes before the next return.
-        let needed_after = self.raft.needed_after(is_urgent);
+        let needed_after = self.replica.raft.needed_after(is_urgent);
         let target = purge_target(retention, first, applied, live_bytes);
         let target = target.or_else(|| {
             let worth_it = short && live_bytes > SHORT_LOG_BYTES;
@@ -119,12 +121,12 @@ impl Group {
         if is_urgent {
             // Stop waiting for slow followers. A follower that is slower than the clients would block the purge
             // forever.
-            self.raft.leave_behind(upto);
+            self.replica.raft.leave_behind(upto);
         }
         if upto < first {
             return false;
         }
-        match self.raft.checkpoint_and_purge(upto).await {
+        match self.replica.raft.checkpoint_and_purge(upto).await {
             Ok(()) => tracing::debug!(group = self.id(), upto, "log purged"),
             Err(e) => tracing::warn!(group = self.id(), upto, error = %e, "log not purged"),
         }
@@ -134,11 +136,16 @@ impl Group {
 
 /// Tells the store how far garbage may go, after each compaction and after many keys have left their leases.
 async fn collect_garbage(group: Weak<Group>) -> Option<()> {
-    let mut published = group.upgrade()?.raft.shared().watch();
+    let mut published = group.upgrade()?.replica.raft.shared().watch();
     let mut told = Floor::NONE;
     loop {
         let has_garbage = |now: Published, group: &Group| {
-            let detachments = group.raft.shared().detachments.load(Ordering::Relaxed);
+            let detachments = group
+                .replica
+                .raft
+                .shared()
+                .detachments
+                .load(Ordering::Relaxed);
             now.revisions.compact > *group.collected.borrow()
                 || detachments >= limits::GC_DETACHMENTS_MIN
         };
@@ -148,7 +155,7 @@ async fn collect_garbage(group: Weak<Group>) -> Option<()> {
             now = published.now();
         }
         let mut durable = {
-            let shared = group.upgrade()?.raft.shared().clone();
+            let shared = group.upgrade()?.replica.raft.shared().clone();
             shared.detachments.store(0, Ordering::Relaxed);
             shared.store().durable_applied()
         };
@@ -169,8 +176,8 @@ impl Group {
     /// Leaves the garbage of the state `now` to the engine, or deletes it. `told` is the engine's last floor. Returns
     /// whether a pin has kept some garbage, or `None` if the group has stopped.
     async fn collect(&self, now: Published, told: &mut Floor) -> Option<bool> {
-        let store = self.raft.shared().store();
-        let floor = self.raft.shared().floor(now);
+        let store = self.replica.raft.shared().store();
+        let floor = self.replica.raft.shared().floor(now);
         if floor == *told || store.view().set_floor(floor) {
             *told = floor;
             self.collected
@@ -178,13 +185,19 @@ impl Group {
         } else {
             loop {
                 store.wait_for_capacity().await.ok()?;
-                if !self.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await.ok()? {
+                if !self
+                    .replica
+                    .raft
+                    .gc_step(limits::GC_STEP_RECORDS_MAX)
+                    .await
+                    .ok()?
+                {
                     break;
                 }
                 tokio::task::yield_now().await;
             }
             self.collected
-                .send_replace(self.raft.collected_to().await.ok()?);
+                .send_replace(self.replica.raft.collected_to().await.ok()?);
         }
         Some(*self.collected.borrow() < now.revisions.compact)
     }

@@ -11,8 +11,8 @@ use crate::raft::NodeId;
 impl Group {
     /// Returns this node's answer to a peer's poll, or `None` if this node does not lead.
     pub fn answer_poll(&self) -> Option<peer::Led> {
-        let age = self.raft.quorum_age()?.as_millis();
-        let read = self.raft.past_read_index().and_then(|read| {
+        let age = self.replica.raft.quorum_age()?.as_millis();
+        let read = self.replica.raft.past_read_index().and_then(|read| {
             // Round the age up: writes acknowledged after that time may be beyond the index.
             let age = u32::try_from(read.age.as_millis() + 1).ok()?;
             Some((read.index, age))
@@ -21,10 +21,10 @@ impl Group {
         Some(peer::Led {
             group_id: self.id(),
             quorum_age_ms: u32::try_from(age).unwrap_or(u32::MAX),
-            committed_index: self.raft.committed_index(),
+            committed_index: self.replica.raft.committed_index(),
             read_index,
             read_index_age_ms,
-            alarms: Some(self.led_alarms()).filter(|it| *it != peer::LedAlarms::default()),
+            alarms: Some(self.quota.led_alarms()).filter(|it| *it != peer::LedAlarms::default()),
         })
     }
 
@@ -32,23 +32,27 @@ impl Group {
     pub fn learn_from_poll(&self, peer: NodeId, led: &peer::Led, asked: Instant) {
         let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));
         if let Some(acked) = ago(led.quorum_age_ms) {
-            self.led(peer, acked, led.committed_index);
+            self.reads.led(peer, acked, led.committed_index);
         }
         if led.read_index > 0
             && let Some(at) = ago(led.read_index_age_ms)
         {
-            self.learn_read_index(led.read_index, at);
+            self.reads.learn_read_index(led.read_index, at);
         }
     }
 
     /// Records what this node would answer to its own poll.
     pub fn poll_itself(&self) {
-        self.leader_polled();
-        self.learn_own_read_index();
-        if let Some(age) = self.raft.quorum_age()
+        self.reads.leader_polled();
+        self.reads.learn_own_read_index();
+        if let Some(age) = self.replica.raft.quorum_age()
             && let Some(acked) = Instant::now().checked_sub(age)
         {
-            self.led(self.node_id, acked, self.raft.committed_index());
+            self.reads.led(
+                self.replica.node_id,
+                acked,
+                self.replica.raft.committed_index(),
+            );
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use holdfast_detector::Evidence;
 use tokio::sync::watch;
 
-use super::{Group, left};
+use super::{left, replica::Replica};
 use crate::{
     limits,
     raft::{KnownLeader, NodeId},
@@ -36,7 +36,7 @@ pub(super) struct Presumed {
 
 /// The retry state of one request that must reach the leader.
 pub(super) struct LeaderRetry<'a> {
-    group: &'a Group,
+    replica: &'a Replica,
     /// The leadership as it was when the last attempt began.
     leadership: watch::Receiver<KnownLeader>,
     /// The leader that was named in the last answer.
@@ -62,11 +62,11 @@ pub(super) enum Asked<T> {
     Stopped(String),
 }
 
-impl Group {
+impl Replica {
     /// Creates the retry state for a request that must reach the leader before `deadline`.
     pub(super) fn leader_retry(&self, deadline: Instant) -> LeaderRetry<'_> {
         LeaderRetry {
-            group: self,
+            replica: self,
             leadership: self.leadership(),
             hint: None,
             followed: false,
@@ -164,8 +164,8 @@ impl LeaderRetry<'_> {
                 break;
             }
         }
-        let mut suspicions = self.group.suspicions.clone();
-        while !self.group.is_dead(leader) {
+        let mut suspicions = self.replica.suspicions.clone();
+        while !self.replica.is_dead(leader) {
             if !self.asks_once {
                 return tokio::time::sleep(GRACE).await;
             }
@@ -176,7 +176,7 @@ impl LeaderRetry<'_> {
         }
         let suspicion = suspicions
             .borrow()
-            .suspicion(self.group.node_id, leader)
+            .suspicion(self.replica.node_id, leader)
             .copied();
         if self.asks_once && suspicion.is_some_and(|it| it.evidence == Evidence::Gone) {
             // If the process has ended, its closed connection ends the attempt sooner.

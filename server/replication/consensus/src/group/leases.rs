@@ -8,10 +8,10 @@
 //!                    revocations, checkpoints │              ▼                    │
 //!                                        expiry task ◀── Deadlines ◀──────────────┘
 //!                                                            ▲ renew, or read the remaining TTL
-//!   keep-alive, TTL ───▶ Group::lease_times ─────────────▶ leader ─▶ a quorum confirms it ─▶ answer
+//!   keep-alive, TTL ───▶ Leases::lease_times ────────────▶ leader ─▶ a quorum confirms it ─▶ answer
 //! ```
 //!
-//! In the table, `api/` is `server/api/services/src/etcd/`, and `mvcc/` is `server/storage/mvcc/src/`.
+//! In the table, `api/` is `server/api/etcd/src/`, and `mvcc/` is `server/storage/mvcc/src/`.
 //!
 //! | file | part |
 //! | --- | --- |
@@ -51,13 +51,7 @@ mod deadlines;
 mod election_tests;
 pub(super) mod expiry;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
@@ -70,34 +64,26 @@ use tokio::sync::{Notify, RwLock, watch};
 
 use self::deadlines::Deadlines;
 use super::{
-    Group, GroupError,
+    GroupError,
     leader_retry::Asked,
-    offer::{Attempt, Offer},
+    proposals::{
+        Proposals,
+        offer::{Attempt, Offer},
+    },
+    reads::Reads,
+    replica::Replica,
 };
-use crate::{
-    limits,
-    raft::{NodeId, Pace, ReadIndexError},
-};
+use crate::raft::{NodeId, Pace, ReadIndexError};
 
-/// The in-memory lease state of a group. The leader uses it to track deadlines.
-#[derive(Default)]
-pub(super) struct Leases {
-    /// The lease table. Set only while this node is the leader and has loaded the leases.
+/// The deadlines of a keyspace's leases.
+///
+/// - There is a table only while this node leads and has loaded the leases. It serves one term.
+/// - A table that is in use has missed no change of a lease.
+pub struct Leases {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    proposals: Arc<Proposals>,
     term: watch::Sender<Option<Arc<LeaseTerm>>>,
-    /// The keyspace has reached [`limits::lease::LEASES_MAX`].
-    is_full: AtomicBool,
-}
-
-impl Leases {
-    /// Refuses a grant if the keyspace has too many leases.
-    pub(super) fn admit(&self, is_grant: impl FnOnce() -> bool) -> Result<(), GroupError> {
-        if self.is_full.load(Ordering::Relaxed) && is_grant() {
-            let max = limits::lease::LEASES_MAX;
-            let why = format!("a keyspace holds at most {max} leases; revoke some");
-            return Err(GroupError::Full(why));
-        }
-        Ok(())
-    }
 }
 
 /// The lease table that this node keeps during one term as the leader.
@@ -123,10 +109,19 @@ impl LeaseTerm {
     }
 }
 
-impl Group {
+impl Leases {
+    pub(super) fn new(proposals: Arc<Proposals>) -> Self {
+        Self {
+            replica: proposals.replica.clone(),
+            reads: proposals.reads.clone(),
+            proposals,
+            term: watch::Sender::default(),
+        }
+    }
+
     /// Returns the number of leases, or `None` if this node is not the leader.
     pub fn lease_count(&self) -> Option<usize> {
-        let leases = self.leases.term.borrow().clone()?;
+        let leases = self.term.borrow().clone()?;
         Some(leases.deadlines.lock().len())
     }
 
@@ -136,19 +131,19 @@ impl Group {
         query: &LeaseQuery,
         deadline: Instant,
     ) -> Result<LeaseTimes, GroupError> {
-        if self.version() < mvcc::LEASES {
-            self.linearizable(deadline).await?;
-            let (published, _) = self.read();
+        if self.replica.version() < mvcc::LEASES {
+            self.reads.linearizable(deadline).await?;
+            let (published, _) = self.replica.read();
             if published.version < mvcc::LEASES {
                 // The keyspace's version has no leases yet, and an old leader may not understand the query.
                 return Ok(LeaseTimes {
                     times: vec![Time::default(); query.ids.len()],
                     revision: published.revisions.current,
-                    term: self.leadership().borrow().term,
+                    term: self.replica.leadership().borrow().term,
                 });
             }
         }
-        let mut retry = self.leader_retry(deadline);
+        let mut retry = self.replica.leader_retry(deadline);
         loop {
             match retry
                 .ask(|leader| self.ask_lease_times(leader, query))
@@ -173,22 +168,22 @@ impl Group {
         query: &LeaseQuery,
     ) -> Result<LeaseTimes, Option<NodeId>> {
         let other = |node: NodeId| Some(node).filter(|node| *node != 0 && *node != leader);
-        if self.leads(leader) {
+        if self.replica.leads(leader) {
             return self.lease_times_here(query).await.map_err(|e| match e {
                 ReadIndexError::NotLeader(node) => node.and_then(other),
                 _ => None,
             });
         }
-        if self.is_dead(leader) {
+        if self.replica.is_dead(leader) {
             return Err(None);
         }
         let question = peer::Forward {
             id: 0,
-            group_id: self.id(),
+            group_id: self.replica.id(),
             request: Some(forward::Request::Leases(query.clone())),
             ..Default::default()
         };
-        let answer = self.transport.forward(leader, question).await;
+        let answer = self.replica.transport.forward(leader, question).await;
         match answer.ok().and_then(|answer| answer.reply) {
             Some(Reply::Leases(times)) if times.times.len() == query.ids.len() => Ok(times),
             Some(Reply::Error(error)) => Err(other(error.leader)),
@@ -201,8 +196,8 @@ impl Group {
         &self,
         query: &LeaseQuery,
     ) -> Result<LeaseTimes, ReadIndexError> {
-        let leader = self.leadership().borrow().leader;
-        if leader != Some(self.node_id) {
+        let leader = self.replica.leadership().borrow().leader;
+        if leader != Some(self.replica.node_id) {
             return Err(ReadIndexError::NotLeader(leader));
         }
         let answer = async {
@@ -212,7 +207,7 @@ impl Group {
                 leases.deadlines.lock().renew(&query.ids, Instant::now());
             }
             self.confirm_term(&leases).await?;
-            if query.renew && self.read().0.is_sealed {
+            if query.renew && self.replica.read().0.is_sealed {
                 // The caller must ask the group that has taken over the keyspace's name.
                 return Err(ReadIndexError::NotLeader(None));
             }
@@ -225,21 +220,21 @@ impl Group {
             };
             Ok(LeaseTimes {
                 times,
-                revision: self.read().0.revisions.current,
+                revision: self.replica.read().0.revisions.current,
                 term: leases.term,
             })
         };
         // The answer can need a commit, which takes as long as the disks do.
-        let answer = tokio::time::timeout(self.raft.read_round_max(), answer).await;
+        let answer = tokio::time::timeout(self.replica.raft.read_round_max(), answer).await;
         answer.unwrap_or(Err(ReadIndexError::NoQuorum))
     }
 
     /// Waits until this node leads and has loaded the leases.
     async fn lease_term(&self) -> Arc<LeaseTerm> {
-        if let Some(leases) = self.leases.term.borrow().clone() {
+        if let Some(leases) = self.term.borrow().clone() {
             return leases;
         }
-        let mut term = self.leases.term.subscribe();
+        let mut term = self.term.subscribe();
         let loaded = term.wait_for(Option::is_some).await;
         let loaded = loaded.ok().and_then(|leases| leases.clone());
         loaded.expect("the sender lives in the group")
@@ -248,12 +243,12 @@ impl Group {
     /// Confirms with a quorum that this node still leads in the term of `leases`, and waits until that table has all
     /// committed changes.
     async fn confirm_term(&self, leases: &LeaseTerm) -> Result<(), ReadIndexError> {
-        let index = self.leader_index().await?;
-        let mut published = self.raft.shared().watch();
+        let index = self.reads.leader_index().await?;
+        let mut published = self.replica.raft.shared().watch();
         let applied = published.until(|now| now.index >= Some(index)).await;
         // A table gets no changes once the leadership has ended. It may then lack a revocation of its own term that a
         // follower has already answered.
-        let current = self.leases.term.borrow().clone();
+        let current = self.term.borrow().clone();
         let is_current = current.is_some_and(|it| std::ptr::eq(&*it, leases));
         match applied {
             Ok(applied) if applied.term == leases.term && is_current => Ok(()),
@@ -264,7 +259,7 @@ impl Group {
     /// Renews leases. Waits for their pending revocations and removes their checkpoints, so that the answer also holds
     /// under a later leader.
     async fn renew(&self, leases: &LeaseTerm, ids: &[i64]) -> Result<Vec<Time>, ReadIndexError> {
-        let mut published = self.raft.shared().watch();
+        let mut published = self.replica.raft.shared().watch();
         let renewed = loop {
             let renewed = leases.deadlines.lock().renew(ids, Instant::now());
             if !renewed.is_expiring {
@@ -301,7 +296,7 @@ impl Group {
             may_share,
             cost: None,
         };
-        let attempt = self.offer_here(&offer, Some(leases.term)).await;
+        let attempt = self.proposals.offer_here(&offer, Some(leases.term)).await;
         matches!(attempt, Attempt::Done(_))
     }
 }
@@ -318,18 +313,23 @@ mod tests {
         raft::scripted,
     };
 
-    async fn depose_and_elect(group: &Group) {
+    async fn depose_and_elect(group: &crate::group::Group) {
         let term = group.leadership().borrow().term + 1;
         let heartbeat = peer::AppendRequest {
             group_id: group.id(),
             vote: Some(scripted::vote(2, term)),
             ..Default::default()
         };
-        group.raft.handle_heartbeat(heartbeat).await.unwrap();
-        let election = || group.raft.election_state().0;
+        group
+            .replica
+            .raft
+            .handle_heartbeat(heartbeat)
+            .await
+            .unwrap();
+        let election = || group.replica.raft.election_state().0;
         scripted::until("later term", || election().ballot.term >= term).await;
-        group.raft.campaign(&election()).await.unwrap();
-        scripted::until_led(&group.raft, term + 1).await;
+        group.replica.raft.campaign(&election()).await.unwrap();
+        scripted::until_led(&group.replica.raft, term + 1).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -361,9 +361,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = scripted::open_log(&dir.path().join("log"));
         let group = alone(1, &log, dir.path()).await;
-        let leases = group.lease_term().await;
-        assert!(group.confirm_term(&leases).await.is_ok());
+        let leases = group.leases.lease_term().await;
+        assert!(group.leases.confirm_term(&leases).await.is_ok());
         group.leases.term.send_replace(None);
-        assert!(group.confirm_term(&leases).await.is_err());
+        assert!(group.leases.confirm_term(&leases).await.is_err());
     }
 }

@@ -16,11 +16,14 @@
 //! - A refused request triggers the next count. `quota/report.rs` also counts, less often.
 
 mod alarms;
+mod disk_space;
+mod read_share;
 mod report;
+pub(super) mod write_budget;
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -29,9 +32,11 @@ use std::{
 use holdfast_mvcc as mvcc;
 use parking_lot::Mutex;
 
-pub use self::alarms::RaisedAlarms;
-use super::{Group, GroupError};
+use self::{read_share::ReadDebt, write_budget::WriteShare};
+use super::{GroupError, replica::Replica};
 use crate::{limits, raft::SharedState};
+
+pub use self::alarms::RaisedAlarms;
 
 /// The quota of a keyspace. A limit of 0 means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -154,12 +159,21 @@ impl Usage {
     }
 }
 
-/// The quota of a keyspace, and its current usage.
-#[derive(Default)]
-pub(super) struct Quota {
+/// Decides what a keyspace may use: its own limits, free disk space, and its share of the node.
+///
+/// - A refused command has no effect, because every check comes before its proposal.
+/// - The flags repeat what `state` says, so that a keyspace without limits takes no lock.
+pub struct Quota {
+    replica: Arc<Replica>,
     is_limited: AtomicBool,
     has_alarm: AtomicBool,
+    /// The keyspace has reached [`limits::lease::LEASES_MAX`].
+    pub(super) has_most_leases: AtomicBool,
+    uses_reserve: bool,
     state: Arc<Mutex<State>>,
+    /// Set when the group is added to the node's budget of writes.
+    pub(super) write_share: OnceLock<WriteShare>,
+    read_debt: Mutex<ReadDebt>,
 }
 
 #[derive(Default)]
@@ -171,20 +185,33 @@ struct State {
     alarms: RaisedAlarms,
 }
 
-impl Group {
+impl Quota {
+    pub(super) fn new(replica: Arc<Replica>, uses_reserve: bool) -> Self {
+        Self {
+            replica,
+            is_limited: false.into(),
+            has_alarm: false.into(),
+            has_most_leases: false.into(),
+            uses_reserve,
+            state: Arc::default(),
+            write_share: OnceLock::new(),
+            read_debt: Mutex::default(),
+        }
+    }
+
     /// Sets the quota of the keyspace.
     pub fn set_limits(&self, limits: KeyspaceLimits) {
         let is_limited = limits.bytes_max > 0 || limits.requests_per_second_max > 0;
-        self.quota.state.lock().limits = limits;
-        self.quota.is_limited.store(is_limited, Ordering::Relaxed);
+        self.state.lock().limits = limits;
+        self.is_limited.store(is_limited, Ordering::Relaxed);
     }
 
     /// Refuses a client's request if the keyspace has exceeded its requests per second on this node.
     pub fn admit_request(&self) -> Result<(), GroupError> {
-        if !self.quota.is_limited.load(Ordering::Relaxed) {
+        if !self.is_limited.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut state = self.quota.state.lock();
+        let mut state = self.state.lock();
         let per_second = state.limits.requests_per_second_max;
         if per_second == 0 {
             return Ok(());
@@ -194,7 +221,7 @@ impl Group {
             why: format!(
                 "keyspace {:?}{} accepts {per_second} requests a second on each node \
                  (requests_per_second_max); ask again in {} ms",
-                self.keyspace(),
+                self.replica.keyspace(),
                 state.limits.owner(),
                 wait.as_millis().max(1)
             ),
@@ -209,20 +236,20 @@ impl Group {
         bytes: usize,
         adds: impl FnOnce() -> bool,
     ) -> Result<(), GroupError> {
-        if !self.quota.is_limited.load(Ordering::Relaxed) {
+        if !self.is_limited.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let max = self.quota.state.lock().limits.bytes_max;
+        let max = self.state.lock().limits.bytes_max;
         if max == 0 || !adds() {
             return Ok(());
         }
-        let term = self.leadership().borrow().term;
-        let mut state = self.quota.state.lock();
+        let term = self.replica.leadership().borrow().term;
+        let mut state = self.state.lock();
         let judged = state.usage.judge(bytes as u64, max, term, Instant::now());
         state.refusal.note(bytes, max, judged.refused_at.is_some());
         if judged.count {
-            let shared = self.raft.shared().clone();
-            let quota = self.quota.state.clone();
+            let shared = self.replica.raft.shared().clone();
+            let quota = self.state.clone();
             holdfast_host::task::spawn_blocking(move || {
                 let begun = Instant::now();
                 let bytes = count(&shared);
@@ -241,7 +268,7 @@ impl Group {
         };
         Err(GroupError::Full(format!(
             "keyspace {:?}{} holds {used} bytes, and its limit is {max} (bytes_max); delete keys and compact",
-            self.keyspace(),
+            self.replica.keyspace(),
             state.limits.owner(),
         )))
     }

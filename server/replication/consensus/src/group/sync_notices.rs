@@ -1,5 +1,7 @@
 //! The task that tells other voters what this node has synced, and commits by their notices. The rules are in
 //! `raft/follower_commit.rs`.
+//!
+//! Voters count as distant from a round trip of 1 ms on. Nearer ones send no notices, which saves CPU time.
 
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use super::Group;
 use crate::{limits, raft::NodeId};
 
 pub(super) fn spawn(group: &Arc<Group>) {
-    let (mut syncs, group) = (group.raft.syncs(), Arc::downgrade(group));
+    let (mut syncs, group) = (group.replica.raft.syncs(), Arc::downgrade(group));
     holdfast_host::task::spawn(async move {
         while syncs.changed().await.is_ok()
             && let Some(group) = group.upgrade()
@@ -18,12 +20,17 @@ pub(super) fn spawn(group: &Arc<Group>) {
             let send = |to, notice| group.send_notice(to, notice);
             let is_up = |node| {
                 group
+                    .replica
                     .suspicions
                     .borrow()
-                    .suspicion(group.node_id, node)
+                    .suspicion(group.replica.node_id, node)
                     .is_none()
             };
-            group.raft.act_on_syncs(&group.log, is_up, send).await;
+            group
+                .replica
+                .raft
+                .act_on_syncs(&group.replica.log, is_up, send)
+                .await;
         }
     });
 }
@@ -38,7 +45,7 @@ impl Group {
             ..Default::default()
         };
         // The transport discards a request whose future is dropped before it is sent.
-        let sent = self.transport.forward(to, request);
+        let sent = self.replica.transport.forward(to, request);
         holdfast_host::task::spawn(async move {
             let _ = tokio::time::timeout(limits::NOTICE_WAIT_MAX, sent).await;
         });

@@ -22,6 +22,7 @@ use holdfast_proto::{
     peer::{self, forward_error::Kind, forward_reply::Reply},
 };
 use holdfast_wal::Log;
+use parking_lot::Mutex;
 use prost::Message;
 use tempfile::TempDir;
 
@@ -321,7 +322,10 @@ async fn a_read_that_finds_a_queue_full_is_refused_at_once() {
         node.follow().await;
         let error = now(node.group.linearizable(late())).await;
         assert!(matches!(error, Err(GroupError::Overloaded)), "{error:?}");
-        assert!(!node.group.led_within(NEVER), "no leader gave a read index");
+        assert!(
+            !node.group.reads.led_within(NEVER),
+            "no leader gave a read index"
+        );
     }
 }
 
@@ -362,20 +366,23 @@ async fn a_leader_is_known_for_as_long_as_its_last_read_index_is_young() {
     let index = Reply::ReadIndex(peer::ReadIndexReply { index: 0 });
     let node = node([Ok(index)]).await;
     node.follow().await;
-    assert!(!node.group.led_within(NEVER), "not asked yet");
+    assert!(!node.group.reads.led_within(NEVER), "not asked yet");
     // This node applies nothing, so the read keeps waiting after it has got its read index.
     let waiting = {
         let group = node.group.clone();
         tokio::spawn(async move { group.linearizable(late()).await })
     };
     now(async {
-        while !node.group.led_within(NEVER) {
+        while !node.group.reads.led_within(NEVER) {
             tokio::task::yield_now().await;
         }
     })
     .await;
     assert!(!waiting.is_finished());
-    assert!(!node.group.led_within(Duration::ZERO), "older than that");
+    assert!(
+        !node.group.reads.led_within(Duration::ZERO),
+        "older than that"
+    );
     waiting.abort();
 }
 
@@ -383,7 +390,7 @@ async fn a_leader_is_known_for_as_long_as_its_last_read_index_is_young() {
 async fn reads_that_wait_for_a_lost_leader_are_not_too_many_but_leaderless() {
     let node = node([]).await;
     node.follow().await;
-    assert_eq!(node.group.proven_leader(), Some(OTHER));
+    assert_eq!(node.group.reads.proven_leader(), Some(OTHER));
     let mut asked = tokio::task::JoinSet::new();
     let mut ask = || {
         let group = node.group.clone();
@@ -401,15 +408,15 @@ async fn reads_that_wait_for_a_lost_leader_are_not_too_many_but_leaderless() {
         }
     })
     .await;
-    let known_as_lost = node.group.leader_is_lost();
+    let known_as_lost = node.group.reads.leader_is_lost();
     assert!(
         matches!(full, Err(GroupError::Overloaded)) || known_as_lost,
         "{full:?}"
     );
-    scripted::until("loss of the leader", || node.group.leader_is_lost()).await;
+    scripted::until("loss of the leader", || node.group.reads.leader_is_lost()).await;
     let refused = now(node.group.linearizable(late())).await;
     assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
-    assert_eq!(node.group.proven_leader(), None, "the leader is lost");
+    assert_eq!(node.group.reads.proven_leader(), None, "the leader is lost");
     // After the waiting reads are cancelled, the queue is free. A new read waits until its own deadline.
     asked.shutdown().await;
     let soon = Instant::now() + Duration::from_millis(20);
@@ -458,6 +465,7 @@ async fn an_operation_that_the_state_was_not_raised_to_is_not_proposed() {
     // No peer has announced its version yet, so the call fails without waiting.
     let why = now(node
         .group
+        .members
         .raised_to(holdfast_mvcc::REGISTRATION, Instant::now()))
     .await;
     assert!(why.is_err());
@@ -468,14 +476,14 @@ async fn an_operation_that_the_state_was_not_raised_to_is_not_proposed() {
 async fn a_version_is_raised_only_when_every_voter_has_said_that_it_knows_it() {
     let node = node([]).await;
     node.lead().await;
-    let versions = node.group.raising.versions.clone();
+    let versions = node.group.members.raising.versions.clone();
     versions.heard(OTHER, holdfast_mvcc::VERSION);
-    assert_eq!(node.group.due(), None, "3 is silent");
+    assert_eq!(node.group.members.due(), None, "3 is silent");
     versions.heard(3, 0);
-    assert_eq!(node.group.due(), None, "3 does not know it");
+    assert_eq!(node.group.members.due(), None, "3 does not know it");
     versions.heard(3, holdfast_mvcc::VERSION);
     // The membership becomes visible a moment after the leader does.
-    let due = || node.group.due().map(|settings| settings.version);
+    let due = || node.group.members.due().map(|settings| settings.version);
     scripted::until("raising", || due() == Some(holdfast_mvcc::VERSION)).await;
 }
 
@@ -484,9 +492,12 @@ async fn a_leader_raises_the_version_by_itself_and_then_new_operations_are_propo
     let node = node([]).await;
     let alone = BTreeMap::from([(1, Voter::default())]);
     node.group.raft().initialize(alone).await.unwrap();
-    now(node.group.raised_to(holdfast_mvcc::REGISTRATION, late()))
-        .await
-        .unwrap();
+    now(node
+        .group
+        .members
+        .raised_to(holdfast_mvcc::REGISTRATION, late()))
+    .await
+    .unwrap();
     let register = scripted::command(Op::Register(Default::default()));
     let proposed = now(node.group.propose(register, late())).await.unwrap();
     let outcome = proposed.answer.result;

@@ -133,7 +133,7 @@ pub(super) fn membership_to_bytes(membership: &Membership) -> Bytes {
 pub(super) fn membership_from_bytes(bytes: &[u8]) -> Result<Membership, DecodeError> {
     let membership =
         serde_json::from_slice(bytes).map_err(|e| DecodeError::new("membership", e))?;
-    planted!(OldVotersGoOn => return Ok(crate::planted::placement::with_the_old_voters_only(membership)));
+    planted!(OldVotersGoOn => return Ok(crate::raft::planted::placement::with_the_old_voters_only(membership)));
     Ok(membership)
 }
 

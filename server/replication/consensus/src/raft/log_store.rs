@@ -295,7 +295,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        planted!(VoteNotPersisted => return Ok(crate::planted::log::vote_of_the_last_entry(&self.log)));
+        planted!(VoteNotPersisted => return Ok(crate::raft::planted::log::vote_of_the_last_entry(&self.log)));
         let vote = self.log.state().vote;
         Ok(vote.map(|bytes| vote_from_bytes(&bytes)).transpose()?)
     }
@@ -383,7 +383,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<_> = entries.into_iter().map(entry_to_log).collect();
         #[cfg(feature = "planted-bugs")]
-        let entries = crate::planted::log::without_known_indexes(&self.log, entries);
+        let entries = crate::raft::planted::log::without_known_indexes(&self.log, entries);
         let last = entries.last().map_or(0, |entry| entry.index);
         let (flushed, synced) = (self.flushed.clone(), self.synced.clone());
         let position = self.vote.zip(entries.last()).map(|(vote, last)| Position {

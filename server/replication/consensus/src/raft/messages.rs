@@ -143,7 +143,7 @@ impl RaftGroup {
         request: peer::TransferLeaderRequest,
     ) -> Result<Option<String>, MessageError> {
         #[cfg(feature = "planted-bugs")]
-        let request = crate::planted::placement::without_the_end_of_the_log(request);
+        let request = crate::raft::planted::placement::without_the_end_of_the_log(request);
         let request = TransferLeaderRequest::new(
             codec::vote_from_wire(request.from_leader)?,
             request.to_node,

@@ -55,7 +55,7 @@ impl Lockstep<'_> {
 
     async fn set_aside(&mut self, reached: i64) -> Result<(), Failure> {
         let patient = self.destination.with_timeout(SET_ASIDE_TIMEOUT);
-        let name = match patient.set_aside(reached).await {
+        let name = match patient.admin().set_aside(reached).await {
             Ok(name) => name,
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
                 return Err(stop(format!(
@@ -83,7 +83,7 @@ impl Lockstep<'_> {
     /// Stops if the empty destination stands for a copy that a client wrote to while it was set aside. It reads only the
     /// cluster's records, so a mirror that restarts stops too.
     pub(super) async fn check_old_copy(&self, destination: &str) -> Result<(), Failure> {
-        let keyspaces = self.destination.keyspaces().await?;
+        let keyspaces = self.destination.admin().keyspaces().await?;
         let Some(empty) = keyspaces.iter().find(|it| it.name == destination) else {
             return Ok(());
         };

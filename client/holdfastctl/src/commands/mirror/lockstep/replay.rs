@@ -69,7 +69,7 @@ impl Lockstep<'_> {
             let events = waiting.iter().take(count).flat_map(|it| &it.events);
             let leases = events.filter_map(|event| event.kv.as_ref().map(|kv| kv.lease));
             self.leases.provide(BTreeSet::from_iter(leases)).await?;
-            let error = match self.destination.replay(self.revision, txns).await {
+            let error = match self.destination.admin().replay(self.revision, txns).await {
                 Ok(applied) => return Ok(Some(count.min(applied as usize))),
                 Err(error) => error,
             };

@@ -110,7 +110,7 @@ impl Loader {
             origin: format!("a mirror at revision {revision}"),
             ..Default::default()
         };
-        let begun = destination.restore(request).await?.begun;
+        let begun = destination.admin().restore(request).await?.begun;
         let begun = begun.unwrap_or_default();
         if begun.revision != revision {
             return Err(stop(format!(
@@ -146,6 +146,6 @@ impl Loader {
             keep_leases: true,
             finish,
         };
-        self.destination.load(request).await
+        self.destination.admin().load(request).await
     }
 }

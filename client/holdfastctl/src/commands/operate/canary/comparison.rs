@@ -22,7 +22,7 @@ pub async fn is_equal(
         if attempt > 0 {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        let own = match client.hash_kv(&changed.client_url, 0).await {
+        let own = match client.admin().hash_kv(&changed.client_url, 0).await {
             Ok(own) => own,
             Err(error) if !error.is_retryable() => return Err(error.to_string()),
             Err(error) => {
@@ -33,7 +33,11 @@ pub async fn is_equal(
         let mut differs = false;
         // One at a time, because each hash reads a whole replica.
         for other in unchanged {
-            match client.hash_kv(&other.client_url, own.hash_revision).await {
+            match client
+                .admin()
+                .hash_kv(&other.client_url, own.hash_revision)
+                .await
+            {
                 Ok(theirs) if theirs.compact_revision != own.compact_revision => {
                     why = "it was compacted during each attempt".to_owned();
                 }

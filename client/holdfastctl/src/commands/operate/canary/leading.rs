@@ -30,7 +30,7 @@ pub async fn try_out(
     let longest = ATTEMPTS_MAX * (time + CALLS_TAKE_MAX);
     let paused_before = paused_for(client).await;
     if paused_before.is_none_or(|left| left < longest) {
-        if let Err(error) = client.pause_autopilot(longest).await {
+        if let Err(error) = client.admin().pause_autopilot(longest).await {
             return Leading::NotTried(format!("the autopilot could not be paused: {error}"));
         }
         warn(format_args!(
@@ -47,13 +47,13 @@ pub async fn try_out(
     }
     // If these calls fail, placement puts things right when the pause has ended.
     if let Ok(of_keyspace) = client.keyspace(&keyspace.name) {
-        let _ = of_keyspace.transfer_leader(keyspace.leader).await;
+        let _ = of_keyspace.admin().transfer_leader(keyspace.leader).await;
     }
     // An operator's pause stays, also one that has begun meanwhile.
     if paused_before == Some(Duration::ZERO)
         && paused_for(client).await.is_some_and(|left| left <= longest)
     {
-        let _ = client.resume_autopilot().await;
+        let _ = client.admin().resume_autopilot().await;
     }
     let keyspace = keyspace.name.clone();
     match led {
@@ -67,7 +67,7 @@ pub async fn try_out(
 }
 
 async fn paused_for(client: &Client) -> Option<Duration> {
-    let list = client.node_list().await.ok()?;
+    let list = client.admin().node_list().await.ok()?;
     Some(Duration::from_millis(list.paused_for_ms))
 }
 
@@ -78,12 +78,18 @@ async fn lead(
     watch_followers: impl AsyncFn() -> Clients,
 ) -> Result<Clients> {
     let replica = async || -> Result<Group> {
-        let mut groups = client.groups(&node.client_url).await?.groups.into_iter();
+        let mut groups = client
+            .admin()
+            .groups(&node.client_url)
+            .await?
+            .groups
+            .into_iter();
         let own = groups.find(|group| group.id == keyspace.group_id);
         own.context("its replica does not run")
     };
     client
         .keyspace(&keyspace.name)?
+        .admin()
         .transfer_leader(node.id)
         .await?;
     let first = replica().await?;

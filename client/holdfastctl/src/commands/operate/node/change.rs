@@ -71,7 +71,7 @@ async fn until(
     pending: impl Fn(&ListMembersResponse) -> Option<Pending>,
 ) -> Result<ListMembersResponse, Failure> {
     loop {
-        match client.node_list().await {
+        match client.admin().node_list().await {
             Ok(list) => match pending(&list) {
                 None => return Ok(list),
                 Some(pending) => waiter.pause(pending).await?,
@@ -122,7 +122,10 @@ pub async fn add(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let name = args.name.as_deref().unwrap_or_default();
-    let member = client.add_node_as(name, &args.peer_url, args.role).await?;
+    let member = client
+        .admin()
+        .add_node_as(name, &args.peer_url, args.role)
+        .await?;
     let label = member_list::label(&member.name, member.id);
     let mut start_command = None;
     if !member.has_started() {
@@ -159,7 +162,7 @@ pub async fn drain(
     force: bool,
 ) -> Result<Outcome, Failure> {
     let node = existing(list, &target.node)?;
-    client.drain_node(node.id(), force).await?;
+    client.admin().drain_node(node.id(), force).await?;
     if target.wait.no_wait {
         return Ok(Outcome::new(node, "draining"));
     }
@@ -181,7 +184,7 @@ pub async fn cancel_drain(
     target: &Target,
 ) -> Result<Outcome, Failure> {
     let node = existing(list, &target.node)?;
-    client.cancel_drain(node.id()).await?;
+    client.admin().cancel_drain(node.id()).await?;
     if target.wait.no_wait {
         return Ok(Outcome::new(node, "active"));
     }
@@ -219,7 +222,7 @@ async fn remove_member(
     wait: &WaitArgs,
     force: bool,
 ) -> Result<Outcome, Failure> {
-    client.remove_node(node.id(), force).await?;
+    client.admin().remove_node(node.id(), force).await?;
     if wait.no_wait {
         return Ok(Outcome::new(node, "leaving"));
     }
@@ -247,14 +250,14 @@ async fn already_removed(
     }
     if let Some(id) = id {
         // The cluster answers `NotFound` for a member id that it has never assigned.
-        match client.remove_node(id, false).await {
+        match client.admin().remove_node(id, false).await {
             Err(error) if error.code() == Some(tonic::Code::NotFound) => {
                 return Err(no_such_node(list, text));
             }
             result => result?,
         }
     } else {
-        let mut events = client.events(None).await?.events.into_iter();
+        let mut events = client.admin().events(None).await?.events.into_iter();
         if !events.any(|event| event.kind == "member" && event.subject == text) {
             return Err(no_such_node(list, text));
         }

@@ -54,7 +54,8 @@ pub struct Past {
 impl Past {
     /// A roll must work without these answers: on an older version, or to regain a quorum.
     pub async fn fetch(client: &Client) -> Self {
-        let (activity, events) = tokio::join!(client.activity(), client.events(None));
+        let (activity, events) =
+            tokio::join!(client.admin().activity(), client.admin().events(None));
         let nodes = activity.unwrap_or_default().nodes.into_iter();
         let used = nodes.filter(|it| it.load.is_some() || it.watches > 0);
         Self {

@@ -18,14 +18,13 @@ use std::{
 
 use futures_util::future::join_all;
 use holdfast_host::task::spawn_blocking;
-use holdfast_mvcc as mvcc;
-use holdfast_mvcc::StateError;
+use holdfast_mvcc::{self as mvcc, StateError};
 use holdfast_proto::command::{LeaseCheckpoint, LeaseExpire, command::Op};
 use holdfast_store::state::{self, View};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{LeaseTerm, countdowns::Countdowns};
+use super::{LeaseTerm, Leases, countdowns::Countdowns};
 use crate::{
     group::Group,
     limits::lease::{LEASES_MAX, LOAD_BATCH_MAX, SHARED_EXPIRY_BYTES_MAX, TICK, TICK_MIN},
@@ -33,22 +32,22 @@ use crate::{
 };
 
 /// What this replica knows of the leases across terms.
-struct Replica {
+struct AcrossTerms {
     /// The state machine also takes this lock. It is taken before the lock of the deadlines.
     countdowns: Mutex<Countdowns>,
     /// Wakes the task when there is a checkpoint to count down.
     checkpointed: Notify,
 }
 
-impl Replica {
+impl AcrossTerms {
     /// Subscribes the countdowns to the state machine, and the leader's table if there is one.
     fn subscribe(self: &Arc<Self>, shared: &SharedState, table: Option<Arc<LeaseTerm>>) {
-        let replica = self.clone();
+        let known = self.clone();
         shared.leases.set(Box::new(move |event| {
-            let mut countdowns = replica.countdowns.lock();
+            let mut countdowns = known.countdowns.lock();
             countdowns.observe(event, Instant::now());
             if !countdowns.is_empty() {
-                replica.checkpointed.notify_one();
+                known.checkpointed.notify_one();
             }
             if let (Some(table), LeaseEvent::Applied(changes)) = (&table, event) {
                 let mut deadlines = table.deadlines.lock();
@@ -65,36 +64,37 @@ impl Replica {
 
 /// Runs until the group stops or is dropped.
 pub(in crate::group) async fn run(group: Weak<Group>) {
-    let replica = Arc::new(Replica {
+    let known = Arc::new(AcrossTerms {
         countdowns: Mutex::new(Countdowns::new(Instant::now())),
         checkpointed: Notify::new(),
     });
     if let Some(group) = group.upgrade() {
-        replica.subscribe(group.raft.shared(), None);
+        known.subscribe(group.replica.raft.shared(), None);
     }
     tokio::select! {
         biased;
-        () = lead_each_term(&group, &replica) => {}
-        _ = count_down(&group, &replica) => {}
+        () = lead_each_term(&group, &known) => {}
+        _ = count_down(&group, &known) => {}
     }
 }
 
 /// Keeps the clock of the countdowns running while the group has a leader. Returns only when the group is gone.
-async fn count_down(group: &Weak<Group>, replica: &Replica) -> Option<()> {
+async fn count_down(group: &Weak<Group>, known: &AcrossTerms) -> Option<()> {
     loop {
-        while replica.countdowns.lock().is_empty() {
-            replica.checkpointed.notified().await;
+        while known.countdowns.lock().is_empty() {
+            known.checkpointed.notified().await;
         }
-        if group.upgrade()?.hears_leader_and_quorum() {
-            replica.countdowns.lock().confirm(Instant::now());
+        if group.upgrade()?.leases.hears_leader_and_quorum() {
+            known.countdowns.lock().confirm(Instant::now());
         }
         tokio::time::sleep(TICK).await;
     }
 }
 
 /// Expires leases whenever this node is the leader.
-async fn lead_each_term(group: &Weak<Group>, replica: &Arc<Replica>) {
-    let Some((me, mut leadership)) = group.upgrade().map(|g| (g.node_id, g.leadership())) else {
+async fn lead_each_term(group: &Weak<Group>, known: &Arc<AcrossTerms>) {
+    let Some((me, mut leadership)) = group.upgrade().map(|g| (g.replica.node_id, g.leadership()))
+    else {
         return;
     };
     loop {
@@ -105,7 +105,7 @@ async fn lead_each_term(group: &Weak<Group>, replica: &Arc<Replica>) {
         let is_open = tokio::select! {
             biased;
             changed = leadership.changed() => changed.is_ok(),
-            None = lead(group, replica, now.term), if now.leader == Some(me) => false,
+            None = lead(group, known, now.term), if now.leader == Some(me) => false,
             Some(()) = restore_begins(group), if now.leader == Some(me) => true,
         };
         let Some(group) = group.upgrade() else {
@@ -113,8 +113,8 @@ async fn lead_each_term(group: &Weak<Group>, replica: &Arc<Replica>) {
         };
         // Withdraw the table first, so that a table that is in use has missed no change.
         group.leases.term.send_replace(None);
-        replica.subscribe(group.raft.shared(), None);
-        group.leases.is_full.store(false, Ordering::Relaxed);
+        known.subscribe(group.replica.raft.shared(), None);
+        group.quota.has_most_leases.store(false, Ordering::Relaxed);
         if !is_open {
             return;
         }
@@ -124,7 +124,7 @@ async fn lead_each_term(group: &Weak<Group>, replica: &Arc<Replica>) {
 /// Waits until a restore begins, so that the caller can delay the TTL of restored leases until its end. Returns `None`
 /// if no restore can begin any more.
 async fn restore_begins(group: &Weak<Group>) -> Option<()> {
-    let mut published = group.upgrade()?.raft.shared().watch();
+    let mut published = group.upgrade()?.replica.raft.shared().watch();
     if published.now().is_restoring {
         return None;
     }
@@ -133,16 +133,16 @@ async fn restore_begins(group: &Weak<Group>) -> Option<()> {
 }
 
 /// Loads the leases and expires them during one term as the leader. Returns only when the group is gone.
-async fn lead(group: &Weak<Group>, replica: &Arc<Replica>, term: u64) -> Option<()> {
-    let mut published = group.upgrade()?.raft.shared().watch();
+async fn lead(group: &Weak<Group>, known: &Arc<AcrossTerms>, term: u64) -> Option<()> {
+    let mut published = group.upgrade()?.replica.raft.shared().watch();
     // Once an entry of this term is applied, the state has all lease checkpoints of earlier leaders.
     let is_ready = published.until(|now| now.term >= term && !now.is_restoring);
     is_ready.await.ok()?;
     let leases = loop {
-        let shared = group.upgrade()?.raft.shared().clone();
-        let pace = group.upgrade()?.raft.pace();
+        let shared = group.upgrade()?.replica.raft.shared().clone();
+        let pace = group.upgrade()?.replica.raft.pace();
         let leases = Arc::new(LeaseTerm::new(term, pace));
-        match load(&shared, replica.clone(), leases.clone(), pace).await? {
+        match load(&shared, known.clone(), leases.clone(), pace).await? {
             Ok(()) => break leases,
             Err(error) => {
                 tracing::error!(%error, "the leader cannot read the leases; trying again")
@@ -173,8 +173,8 @@ async fn keep_time(group: &Weak<Group>, leases: &LeaseTerm, confirmed: &Notify) 
             Some(pause) => tokio::time::sleep(pause.clamp(TICK_MIN, TICK)).await,
         }
         let group = group.upgrade()?;
-        if group.confirm_term(leases).await.is_ok() {
-            let pace = group.raft.pace();
+        if group.leases.confirm_term(leases).await.is_ok() {
+            let pace = group.replica.raft.pace();
             leases.deadlines.lock().confirm(Instant::now(), pace);
             confirmed.notify_one();
         }
@@ -190,7 +190,7 @@ async fn propose_until_sealed(
     // Keep-alives that have waited for the election get an earlier confirmation. So their leases need no checkpoint.
     confirmed.notified().await;
     while !group.upgrade()?.read().0.is_sealed {
-        group.upgrade()?.propose_due(leases).await;
+        group.upgrade()?.leases.propose_due(leases).await;
         confirmed.notified().await;
     }
     Some(())
@@ -200,17 +200,17 @@ async fn propose_until_sealed(
 /// down.
 async fn load(
     shared: &SharedState,
-    replica: Arc<Replica>,
+    known: Arc<AcrossTerms>,
     leases: Arc<LeaseTerm>,
     pace: Pace,
 ) -> Option<Result<(), StateError<state::StateError>>> {
-    replica.subscribe(shared, Some(leases.clone()));
+    known.subscribe(shared, Some(leases.clone()));
     let (_, view) = shared.read();
     let scan = move || {
         let mut found = mvcc::leases(&view).peekable();
         while found.peek().is_some() {
             let batch: Result<Vec<_>, _> = found.by_ref().take(LOAD_BATCH_MAX).collect();
-            let mut countdowns = replica.countdowns.lock();
+            let mut countdowns = known.countdowns.lock();
             let (mut deadlines, now) = (leases.deadlines.lock(), Instant::now());
             for (id, lease) in batch? {
                 deadlines.load(id, lease, countdowns.inherit(id, now, pace), now);
@@ -222,13 +222,13 @@ async fn load(
     spawn_blocking(scan).await.ok()
 }
 
-impl Group {
+impl Leases {
     /// Returns whether keep-alives can be answered, as far as this node can tell without a message.
     fn hears_leader_and_quorum(&self) -> bool {
-        let view = self.elector.view();
-        let leader = self.leadership().borrow().leader;
+        let view = self.replica.elector.view();
+        let leader = self.replica.leadership().borrow().leader;
         leader.is_some_and(|leader| view.fitness(leader).can_lead())
-            && view.reaches_quorum(self.node_id)
+            && view.reaches_quorum(self.replica.node_id)
     }
 
     /// Proposes a batch of due checkpoints and revocations, and waits for their commit.
@@ -237,7 +237,10 @@ impl Group {
         let due = {
             let mut deadlines = leases.deadlines.lock();
             let is_full = deadlines.len() >= LEASES_MAX;
-            self.leases.is_full.store(is_full, Ordering::Relaxed);
+            self.proposals
+                .quota
+                .has_most_leases
+                .store(is_full, Ordering::Relaxed);
             deadlines.take_due(Instant::now())
         };
         let checkpoint = async {
@@ -258,7 +261,7 @@ impl Group {
         if expired.is_empty() {
             return;
         }
-        let (_, view) = self.read();
+        let (_, view) = self.replica.read();
         let sized = spawn_blocking(move || {
             let sized = expired.into_iter().map(|e| (e, is_small(&view, e.id)));
             sized.collect::<Vec<_>>()

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use holdfast_proto::command::{Command, command::Op};
 use prost::Message;
 
-use crate::group::{Group, GroupError};
+use super::Quota;
+use crate::group::GroupError;
 
 /// The alarms of a keyspace that were raised by hand.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,22 +31,22 @@ fn is_write_of_client(command: Bytes) -> bool {
     )
 }
 
-impl Group {
+impl Quota {
     /// Sets the alarms, unless the group has newer ones. A change also discards the last count of the keyspace's bytes,
     /// so that a write after a compaction and `alarm disarm` is accepted at once.
     pub fn set_alarms(&self, alarms: RaisedAlarms) {
-        let mut state = self.quota.state.lock();
+        let mut state = self.state.lock();
         if alarms.revision > state.alarms.revision {
             state.alarms = alarms;
             state.usage.counted = None;
             state.refusal = Default::default();
             let has_alarm = alarms.no_space || alarms.corrupt;
-            self.quota.has_alarm.store(has_alarm, Ordering::Relaxed);
+            self.has_alarm.store(has_alarm, Ordering::Relaxed);
         }
     }
 
     pub(in crate::group) fn raised_alarms(&self) -> RaisedAlarms {
-        self.quota.state.lock().alarms
+        self.state.lock().alarms
     }
 
     /// Refuses a command that an alarm forbids. `adds` returns whether the command adds data.
@@ -54,7 +55,7 @@ impl Group {
         command: &Bytes,
         adds: impl FnOnce() -> bool,
     ) -> Result<(), GroupError> {
-        if !self.quota.has_alarm.load(Ordering::Relaxed) {
+        if !self.has_alarm.load(Ordering::Relaxed) {
             return Ok(());
         }
         let alarms = self.raised_alarms();
@@ -64,7 +65,7 @@ impl Group {
         if alarms.no_space && adds() {
             return Err(GroupError::Full(format!(
                 "the alarm NOSPACE of keyspace {:?} was raised by hand; `holdfastctl alarm disarm` clears it",
-                self.keyspace()
+                self.replica.keyspace()
             )));
         }
         Ok(())

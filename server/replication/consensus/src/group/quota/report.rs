@@ -6,7 +6,8 @@
 
 use std::time::Instant;
 
-use crate::{group::Group, limits};
+use super::Quota;
+use crate::limits;
 
 /// Checking a full keyspace needs a scan, so large keyspaces are checked less often. The pause between checks is one
 /// `KEYSPACE_COUNTED_EVERY` per this many bytes of quota.
@@ -39,21 +40,21 @@ impl Refusal {
     }
 }
 
-impl Group {
+impl Quota {
     /// Returns whether this leader refuses writes because the keyspace has reached `bytes_max`.
     pub fn is_over_quota(&self) -> bool {
-        let state = self.quota.state.lock();
+        let state = self.state.lock();
         let (bytes, max) = (state.refusal.bytes, state.limits.bytes_max);
         if state.refusal.is_recently_confirmed(max) {
             return true;
         }
         drop(state);
         // A keyspace that was never written is empty. Its first write starts the first count.
-        if max == 0 || self.read().0.revisions.current <= 1 {
+        if max == 0 || self.replica.read().0.revisions.current <= 1 {
             return false;
         }
         let is_refused = self.admit_bytes(bytes, || true).is_err();
-        self.quota.state.lock().refusal.confirmed = is_refused.then(|| (Instant::now(), max));
+        self.state.lock().refusal.confirmed = is_refused.then(|| (Instant::now(), max));
         is_refused
     }
 }

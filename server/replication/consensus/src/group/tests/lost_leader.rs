@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::group::offer::UNKNOWN_REQUEST;
+use crate::group::proposals::offer::UNKNOWN_REQUEST;
 
 /// The node that leads after `OTHER`.
 const NEXT: NodeId = 3;
@@ -137,8 +137,8 @@ impl Follower {
             blocked,
             ..Condition::default()
         };
-        let conditions = Arc::new([(self.group.node_id, own)].into());
-        self.group.elector.set_conditions(&conditions);
+        let conditions = Arc::new([(self.group.replica.node_id, own)].into());
+        self.group.replica.elector.set_conditions(&conditions);
     }
 
     async fn assert_waits(&mut self) {
@@ -221,11 +221,15 @@ async fn a_link_that_drops_large_messages_gets_only_small_copies_for_a_leader_th
         }));
         let mut follower = Follower::writing(Command { op, ..put("") }).await;
         let arbiters = Vec::from_iter(leader_stays.then_some(NEXT));
-        follower.group.elector.set_preferences(Vec::new(), arbiters);
+        follower
+            .group
+            .replica
+            .elector
+            .set_preferences(Vec::new(), arbiters);
         follower.set_blocked(vec![OTHER]);
         drop(follower.next_sent().await);
         if !is_copied {
-            tokio::time::sleep(follower.group.raft.pace().settles_within() + MOMENT).await;
+            tokio::time::sleep(follower.group.replica.raft.pace().settles_within() + MOMENT).await;
             assert!(follower.copied.is_empty(), "{bytes} bytes were copied");
             follower.set_blocked(Vec::new());
         }

@@ -36,13 +36,13 @@ async fn a_suspected_leader_that_answers_reads_is_not_lost() {
     let group = among(Arc::new(OldLeader), suspicions.subscribe(), dir.path()).await;
     group.raft().handle_heartbeat(first_append()).await.unwrap();
     scripted::until("leader", || group.leadership().borrow().leader.is_some()).await;
-    assert_eq!(group.proven_leader(), None);
+    assert_eq!(group.reads.proven_leader(), None);
 
-    group.probe_leader(OTHER);
-    scripted::until("proof", || group.serving_leader() == Some(OTHER)).await;
+    group.reads.probe_leader(OTHER);
+    scripted::until("proof", || group.reads.serving_leader() == Some(OTHER)).await;
 
     suspicions.send_replace(all_suspected());
-    assert_eq!(group.proven_leader(), None, "the suspicion is newer");
+    assert_eq!(group.reads.proven_leader(), None, "the suspicion is newer");
 }
 
 #[tokio::test(flavor = "multi_thread")]

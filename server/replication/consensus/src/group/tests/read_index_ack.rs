@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, sync::atomic::AtomicBool};
 use futures_util::StreamExt;
 
 use super::*;
-use crate::raft::scripted::{AppendAnswers, AppendRequests};
+use crate::raft::{
+    ReadIndexError,
+    scripted::{AppendAnswers, AppendRequests},
+};
 
 /// Scripted voters. Only those in `answering` answer.
 #[derive(Default)]
@@ -85,7 +88,7 @@ impl Leader {
     /// Requests a read index as `voter`, whose last vote was in `term`.
     async fn index_for(&self, voter: NodeId, term: u64) -> Result<u64, ReadIndexError> {
         let question = peer::ReadIndex { voter, term };
-        now(self.group.index_for(question)).await
+        now(self.group.reads.index_for(question)).await
     }
 
     fn term(&self) -> u64 {

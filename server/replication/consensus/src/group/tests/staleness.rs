@@ -20,12 +20,12 @@ fn index() -> Result<Reply, TransportError> {
 async fn the_leader_is_asked_only_when_what_is_known_is_too_old() {
     let node = follower([index(), index()]).await;
     let asked = || node.network.forwarded.load(Ordering::Relaxed);
-    assert_eq!(node.group.staleness(), None, "no read index yet");
-    let bounded = |max| now(node.group.no_staler_than(max, late()));
+    assert_eq!(node.group.reads.staleness(), None, "no read index yet");
+    let bounded = |max| now(node.group.reads.no_staler_than(max, late()));
     assert_eq!(bounded(NEVER).await.unwrap(), Duration::ZERO);
     assert_eq!(asked(), 1);
     assert!(bounded(NEVER).await.unwrap() > Duration::ZERO);
-    assert!(node.group.staleness().is_some());
+    assert!(node.group.reads.staleness().is_some());
     assert_eq!(asked(), 1, "the last read index is recent enough");
     assert_eq!(bounded(Duration::ZERO).await.unwrap(), Duration::ZERO);
     assert_eq!(asked(), 2);
@@ -41,14 +41,16 @@ async fn the_leader_is_asked_before_what_is_known_is_too_old() {
             .expect("the clock began before")
     };
     let old = Duration::from_millis(100);
-    node.group.learn_read_index(0, before(old));
+    node.group.reads.learn_read_index(0, before(old));
     for _ in 0..10 {
-        let staleness = now(node.group.no_staler_than(NEVER, late())).await;
+        let staleness = now(node.group.reads.no_staler_than(NEVER, late())).await;
         assert!(staleness.unwrap() >= old);
     }
     assert_eq!(asked(), 0, "there is much time left");
-    let max = 2 * node.group.staleness().expect("it is known") - Duration::from_millis(1);
-    now(node.group.no_staler_than(max, late())).await.unwrap();
+    let max = 2 * node.group.reads.staleness().expect("it is known") - Duration::from_millis(1);
+    now(node.group.reads.no_staler_than(max, late()))
+        .await
+        .unwrap();
     scripted::until("background request", || asked() == 1).await;
 }
 
@@ -61,7 +63,7 @@ async fn without_the_leader_a_bound_is_refused_with_the_age_and_a_wide_one_is_me
     let begun = Instant::now();
     let refused = now(async {
         loop {
-            if let Err(refused) = node.group.no_staler_than(max, late()).await {
+            if let Err(refused) = node.group.reads.no_staler_than(max, late()).await {
                 return refused;
             }
         }
@@ -77,16 +79,20 @@ async fn without_the_leader_a_bound_is_refused_with_the_age_and_a_wide_one_is_me
         "{refused:?}"
     );
     assert_eq!(refused.max, max);
-    assert!(node.group.no_staler_than(NEVER, late()).await.is_ok());
+    assert!(node.group.reads.no_staler_than(NEVER, late()).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_index_from_a_peer_counts_once_it_is_applied() {
     let node = follower([]).await;
-    node.group.learn_read_index(7, Instant::now());
-    assert_eq!(node.group.staleness(), None, "index 7 is not applied here");
-    node.group.learn_read_index(0, Instant::now());
-    assert!(node.group.no_staler_than(NEVER, late()).await.is_ok());
+    node.group.reads.learn_read_index(7, Instant::now());
+    assert_eq!(
+        node.group.reads.staleness(),
+        None,
+        "index 7 is not applied here"
+    );
+    node.group.reads.learn_read_index(0, Instant::now());
+    assert!(node.group.reads.no_staler_than(NEVER, late()).await.is_ok());
     assert_eq!(node.network.forwarded.load(Ordering::Relaxed), 0);
 }
 
@@ -99,7 +105,7 @@ async fn a_leader_that_is_a_quorum_by_itself_is_never_stale() {
         while group.raft().past_read_index().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        group.no_staler_than(Duration::ZERO, late()).await
+        group.reads.no_staler_than(Duration::ZERO, late()).await
     };
     assert_eq!(now(fresh).await.unwrap(), Duration::ZERO);
 }

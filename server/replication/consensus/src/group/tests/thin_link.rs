@@ -92,7 +92,10 @@ async fn a_read_does_not_wait_for_a_write_that_has_reached_no_follower() {
     let leader = Leader::with_a_waiting_write(10).await;
     let committed = leader.waiting - 1;
     leader.logs_end_at([(2, committed), (3, committed)]);
-    assert_eq!(now(leader.group.leader_index()).await.unwrap(), committed);
+    assert_eq!(
+        now(leader.group.reads.leader_index()).await.unwrap(),
+        committed
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,7 +103,10 @@ async fn a_read_does_not_wait_for_a_large_write_even_if_a_follower_is_silent() {
     let leader = Leader::with_a_waiting_write(ANNOUNCED_BYTES_MAX).await;
     let committed = leader.waiting - 1;
     leader.logs_end_at([(2, committed)]);
-    assert_eq!(now(leader.group.leader_index()).await.unwrap(), committed);
+    assert_eq!(
+        now(leader.group.reads.leader_index()).await.unwrap(),
+        committed
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,7 +118,7 @@ async fn a_read_waits_for_a_write_that_a_silent_follower_can_have_committed() {
     })
     .await;
     leader.logs_end_at([(2, leader.waiting - 1)]);
-    let mut index = std::pin::pin!(leader.group.leader_index());
+    let mut index = std::pin::pin!(leader.group.reads.leader_index());
     let early = tokio::time::timeout(Duration::from_millis(200), &mut index).await;
     assert!(early.is_err(), "{early:?}");
     leader.followers.is_open.send_replace(true);

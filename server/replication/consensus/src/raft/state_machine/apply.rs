@@ -133,7 +133,7 @@ impl GroupStateMachine {
         asker: Asker,
     ) -> io::Result<Option<Answer>> {
         #[cfg(feature = "planted-bugs")]
-        if crate::planted::state::is_skipped(command) {
+        if crate::raft::planted::state::is_skipped(command) {
             return Ok(Some(Answer::default()));
         }
         let reader = Bounded::new(CachedReader::of(&self.version_cache, &self.shared.store));

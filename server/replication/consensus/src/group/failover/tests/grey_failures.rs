@@ -31,7 +31,7 @@ async fn a_leader_whose_links_drop_large_messages_is_replaced_despite_its_heartb
     world.others.drop_probes.store(true, Ordering::Relaxed);
     write_in_background(&world);
     scripted::until("verdict on the link", || {
-        world.group.elector.blocked_peers() == [LEADER]
+        world.group.replica.elector.blocked_peers() == [LEADER]
     })
     .await;
     assert_eq!(world.term(), 1, "the leader still reaches a quorum");
@@ -57,9 +57,9 @@ async fn a_leader_that_commits_nothing_gives_way() {
     world.write().await;
     world.others.drop_entries.store(true, Ordering::Relaxed);
     write_in_background(&world);
-    scripted::until("resignation", || !world.group.elector.leads()).await;
+    scripted::until("resignation", || !world.group.replica.elector.leads()).await;
     assert!(
-        world.group.elector.blocked_peers().is_empty(),
+        world.group.replica.elector.blocked_peers().is_empty(),
         "probes pass"
     );
 
@@ -67,14 +67,14 @@ async fn a_leader_that_commits_nothing_gives_way() {
     world.write().await;
     world.failover.check(&Event::Tick);
     assert!(
-        !world.group.elector.leads(),
+        !world.group.replica.elector.leads(),
         "a late commit changes nothing"
     );
 
     world.report(link_down(LEADER, THIRD));
     world.failover.check(&Event::Tick);
     assert!(
-        world.group.elector.leads(),
+        world.group.replica.elector.leads(),
         "the others have no quorum of their own"
     );
 }
@@ -83,14 +83,17 @@ async fn a_leader_that_commits_nothing_gives_way() {
 async fn a_follower_that_reaches_a_quorum_waits_for_a_slow_failover() {
     let world = World::following().await;
     world.report(all_well());
-    world.group.leader_polled();
-    scripted::until("loss of the leader", || world.group.leader_is_lost()).await;
-    assert!(!world.group.leader_stays_lost());
+    world.group.reads.leader_polled();
+    scripted::until("loss of the leader", || world.group.reads.leader_is_lost()).await;
+    assert!(!world.group.reads.leader_stays_lost());
 
     world.report(link_down(ME, LEADER).with_suspicion(ME, THIRD, suspicion()));
-    assert!(world.group.leader_stays_lost());
+    assert!(world.group.reads.leader_stays_lost());
     world.report(all_well());
-    scripted::until("the end of the wait", || world.group.leader_stays_lost()).await;
+    scripted::until("the end of the wait", || {
+        world.group.reads.leader_stays_lost()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,8 +106,11 @@ async fn a_follower_whose_links_all_drop_large_messages_has_lost_its_leader() {
         peers.entry(peer).or_default().link.doubt(Instant::now());
     }
     world.watch();
-    scripted::until("verdict on the links", || world.group.leader_stays_lost()).await;
-    assert!(!world.group.leader_is_lost(), "no read has failed");
+    scripted::until("verdict on the links", || {
+        world.group.reads.leader_stays_lost()
+    })
+    .await;
+    assert!(!world.group.reads.leader_is_lost(), "no read has failed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +128,12 @@ async fn no_transfer_begins_to_a_voter_with_a_broken_link_or_without_the_last_en
     world.write().await;
     let soon = || Instant::now() + Duration::from_millis(100);
     world.report(link_down(LEADER, THIRD));
-    let refused = world.group.elector.hand_over(Some(THIRD), soon()).await;
+    let refused = world
+        .group
+        .replica
+        .elector
+        .hand_over(Some(THIRD), soon())
+        .await;
     assert!(
         matches!(refused, Err(HandOverError::BrokenLink(THIRD, LEADER))),
         "{refused:?}"
@@ -133,7 +144,12 @@ async fn no_transfer_begins_to_a_voter_with_a_broken_link_or_without_the_last_en
     let last = world.group.status().last_log_index;
     write_in_background(&world);
     scripted::until("entry", || world.group.status().last_log_index > last).await;
-    let refused = world.group.elector.hand_over(Some(THIRD), soon()).await;
+    let refused = world
+        .group
+        .replica
+        .elector
+        .hand_over(Some(THIRD), soon())
+        .await;
     assert!(
         matches!(refused, Err(HandOverError::NoVoterReady(_))),
         "{refused:?}"

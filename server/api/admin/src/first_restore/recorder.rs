@@ -1,0 +1,63 @@
+//! Records the first restore, so that a later attempt continues its plan, on whichever node it runs.
+
+use futures_util::future::BoxFuture;
+use holdfast_api_requests::status;
+use holdfast_keyspace::{Contents, placement_spec};
+use holdfast_proto::v1::{Keyspace, KeyspaceSettings, RestoreLog};
+use holdfast_restore::{Addition, operation::Recorder};
+
+use super::{
+    deadline,
+    own_cluster::{OwnCluster, Refusal},
+};
+
+impl Recorder for OwnCluster {
+    fn restores(&self) -> BoxFuture<'_, Result<Option<RestoreLog>, Refusal>> {
+        Box::pin(async move {
+            let log = self.registry.read_restores(deadline()).await;
+            Ok(Some(log.map_err(status::registry)?))
+        })
+    }
+
+    fn record(&self, log: RestoreLog) -> BoxFuture<'_, Result<bool, Refusal>> {
+        Box::pin(async move {
+            let written = self.registry.write_restores(&log, deadline()).await;
+            Ok(written.map_err(status::registry)?)
+        })
+    }
+
+    fn drop_keyspace(&self, name: String) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let dropped = self.registry.drop_keyspace(&name, deadline()).await;
+            dropped.map_err(status::registry)?;
+            Ok(())
+        })
+    }
+
+    fn create_keyspace(
+        &self,
+        name: String,
+        settings: KeyspaceSettings,
+    ) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(async move {
+            let service = &self.service.names;
+            let freed = service.until_free(&name, deadline()).await;
+            freed.map_err(status::registry)?;
+            let cluster = service.cluster();
+            let place = |contents: &Contents| {
+                let placed = placement_spec::place(&name, &settings, &cluster, contents);
+                placed.map(|placed| Keyspace {
+                    settings: Some(settings.clone()),
+                    ..placed
+                })
+            };
+            let created = self.registry.create(&name, place, deadline()).await;
+            created.map_err(status::registry)?;
+            Ok(())
+        })
+    }
+
+    fn import(&self, additions: Vec<Addition>) -> BoxFuture<'_, Result<(), Refusal>> {
+        Box::pin(self.add_users(additions))
+    }
+}

@@ -1,0 +1,24 @@
+//! The bounds of the services for operators. It also re-exports the bounds of the crates below it.
+
+use std::time::Duration;
+
+pub use holdfast_api_requests::limits::*;
+
+/// Most transactions of one replay, which share a log entry. Beyond: the request is refused.
+pub const REPLAY_TXNS_MAX: usize = 2_048;
+/// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
+pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
+/// The size of a restored keyspace from which all nodes are asked for their free space. A smaller one fits their reserve.
+pub const RESTORE_SPACE_CHECKED_FROM_BYTES: u64 = 16 << 20;
+/// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
+pub const WHAT_IF_LOST_MAX: usize = 256;
+
+/// How long a group must have no leader before a warning is logged.
+pub const LEADERLESS_LOGGED_AFTER: Duration = Duration::from_secs(5);
+
+/// Interval at which a node that waits for the first restore of its cluster reads how far that is.
+pub const FIRST_RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause of a node whose attempt at the first restore has failed.
+pub const FIRST_RESTORE_RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The interval at which the first restore logs its progress.
+pub const FIRST_RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,0 +1,458 @@
+//! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. The gate has
+//! already checked that the caller may call the method.
+
+mod restores;
+mod users;
+
+use std::{
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use holdfast_access::{Change, Identity, Policy, Refusal};
+use holdfast_api_requests::{
+    caller::{Access, Caller},
+    deadline,
+    features::enable_features,
+    keyspace::Replicas,
+    status::{self, Reply},
+};
+use holdfast_config::Config;
+use holdfast_controller::membership::MembershipError;
+use holdfast_identity::DataDir;
+use holdfast_keyspace::{DEFAULT, Keyspaces, Registry, roster::features};
+use holdfast_proto::{
+    etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth},
+    registry::RoleRecord,
+    v1::{
+        RaiseAuthRevisionRequest, RaiseAuthRevisionResponse, RotateSecretRequest,
+        RotateSecretResponse, tokens_server::Tokens,
+    },
+};
+use holdfast_transport::roster_exchange::Gossip;
+use tonic::{Request, Response, Status};
+
+/// Serves etcd's Auth API.
+#[expect(missing_docs, reason = "each type explains its field")]
+pub struct AuthService {
+    pub config: Arc<Config>,
+    pub data: Arc<DataDir>,
+    pub keyspaces: Arc<Keyspaces>,
+    pub registry: Arc<Registry>,
+    pub gossip: Arc<Gossip>,
+    pub access: Arc<Access>,
+    pub replicas: Arc<Replicas>,
+}
+
+impl AuthService {
+    fn keyspace<'a, T>(&self, request: &'a Request<T>) -> Result<&'a str, Status> {
+        self.replicas
+            .named(request.metadata().as_ref(), request.extensions())
+    }
+
+    /// Builds the response header. Users belong to the whole cluster, so auth calls never wait for a keyspace. The
+    /// revision is 0 if the keyspace does not run on this node.
+    fn header<T>(&self, request: &Request<T>) -> Option<ResponseHeader> {
+        self.header_of(self.keyspace(request).ok())
+    }
+
+    fn header_of(&self, keyspace: Option<&str>) -> Option<ResponseHeader> {
+        let group = keyspace.and_then(|name| self.keyspaces.by_name(name));
+        let (revision, term) = group.map_or((0, 0), |group| {
+            (
+                group.read().0.revisions.current,
+                group.leadership().borrow().term,
+            )
+        });
+        Some(self.replicas.header(revision, term))
+    }
+
+    async fn change<T: Sync>(
+        &self,
+        request: &Request<T>,
+        change: Change,
+    ) -> Result<Option<ResponseHeader>, Status> {
+        let caller = Caller::of(request.extensions());
+        caller.is_about(&change);
+        let deadline = deadline::of_step(request.metadata());
+        self.access
+            .policies
+            .change(&caller.identity, std::slice::from_ref(&change), deadline)
+            .await?;
+        Ok(self.header(request))
+    }
+
+    async fn current_policy<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Policy>, Status> {
+        let policies = &self.access.policies;
+        policies
+            .catch_up(deadline::of_step(request.metadata()))
+            .await?;
+        Ok(policies.known())
+    }
+
+    /// Enables the cluster's auth feature. This ensures that no node runs an older version, which would admit every
+    /// caller.
+    async fn enable_feature(&self, deadline: Instant) -> Result<(), Status> {
+        let roster = self.registry.members.now();
+        if roster.has_feature(features::AUTH) {
+            return Ok(());
+        }
+        if !roster.has_feature(features::MEMBERS) {
+            return Err(status::membership(MembershipError::NotEnabled));
+        }
+        let names = [features::AUTH.to_owned()];
+        enable_features(&self.gossip, &self.data, &names, deadline).await
+    }
+}
+
+/// Checks that the caller may read a user or a role. Root may read all. Another user passes if `is_own` returns true
+/// for that user's name.
+fn check_reader(
+    policy: &Policy,
+    identity: &Identity,
+    is_own: impl FnOnce(&str) -> bool,
+) -> Result<(), Status> {
+    if identity.user().is_some_and(|user| is_own(user)) {
+        return Ok(());
+    }
+    policy.check_root(identity).map_err(status::refused)
+}
+
+/// Returns a role, if the caller has it or is root.
+fn read_role<'a>(
+    policy: &'a Policy,
+    caller: &Caller,
+    name: &str,
+) -> Result<&'a RoleRecord, Status> {
+    caller.is_about(format_args!("role {name}"));
+    let record = policy.record();
+    let has_role = |own: &str| {
+        let user = record.users.get(own);
+        user.is_some_and(|user| user.roles.iter().any(|role| role == name))
+    };
+    check_reader(policy, &caller.identity, has_role)?;
+    let role = record.roles.get(name);
+    role.ok_or_else(|| status::refused(Refusal::RoleNotFound))
+}
+
+#[tonic::async_trait]
+impl Tokens for AuthService {
+    async fn rotate_secret(
+        &self,
+        request: Request<RotateSecretRequest>,
+    ) -> Reply<RotateSecretResponse> {
+        self.change(&request, Change::RotateSecret).await?;
+        Ok(Response::new(RotateSecretResponse {}))
+    }
+
+    async fn raise_auth_revision(
+        &self,
+        request: Request<RaiseAuthRevisionRequest>,
+    ) -> Reply<RaiseAuthRevisionResponse> {
+        let change = self.access.tokens.raise_above(request.get_ref().above);
+        self.change(&request, change).await?;
+        Ok(Response::new(RaiseAuthRevisionResponse {}))
+    }
+}
+
+#[tonic::async_trait]
+impl Auth for AuthService {
+    async fn auth_enable(
+        &self,
+        request: Request<pb::AuthEnableRequest>,
+    ) -> Reply<pb::AuthEnableResponse> {
+        // Try the change on a copy first, so that a request that will fail does not enable the feature.
+        let mut trial = self.current_policy(&request).await?.record().clone();
+        Change::Enable.apply(&mut trial).map_err(status::refused)?;
+        self.enable_feature(deadline::of_step(request.metadata()))
+            .await?;
+        let header = self.change(&request, Change::Enable).await?;
+        restores::note_authentication(&self.registry, deadline::of_step(request.metadata())).await;
+        Ok(Response::new(pb::AuthEnableResponse { header }))
+    }
+
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> Reply<pb::AuthStatusResponse> {
+        let policy = self.access.policies.newest_or_known().await?;
+        Ok(Response::new(pb::AuthStatusResponse {
+            header: self.header(&request),
+            enabled: policy.is_enabled(),
+            auth_revision: policy.record().revision,
+        }))
+    }
+
+    async fn authenticate(
+        &self,
+        request: Request<pb::AuthenticateRequest>,
+    ) -> Reply<pb::AuthenticateResponse> {
+        let (access, pb::AuthenticateRequest { name, password }) =
+            (&self.access, request.get_ref());
+        Caller::of(request.extensions()).is_about(format_args!("user {name}"));
+        let policy = access.policies.newest_or_known().await?;
+        if !policy.is_enabled() {
+            // An etcd client that has a user name continues without a token after exactly this error.
+            return Err(status::refused(Refusal::NotEnabled));
+        }
+        let stored = policy
+            .record()
+            .users
+            .get(name)
+            .map(|user| user.password_hash.clone());
+        let verified = access.passwords.verify(password.clone(), stored).await;
+        verified.map_err(status::refused)?;
+        let token = access.tokens.issue(&policy, name, SystemTime::now());
+        // The header is that of the keyspace that the token will select. Patroni discards every response whose term is
+        // lower than one that it has seen.
+        let keyspace = if Caller::of(request.extensions()).implied_keyspace.is_some() {
+            let user = Identity::User {
+                name: name.as_str().into(),
+                signed_in_at: None,
+            };
+            policy.default_keyspace(&user).or(Some(DEFAULT))
+        } else {
+            self.keyspace(&request).ok()
+        };
+        Ok(Response::new(pb::AuthenticateResponse {
+            header: self.header_of(keyspace),
+            token: token.ok_or_else(|| {
+                status::not_served("tokens are not issued here, because auth.token has no priv-key")
+            })?,
+        }))
+    }
+
+    async fn user_add(
+        &self,
+        request: Request<pb::AuthUserAddRequest>,
+    ) -> Reply<pb::AuthUserAddResponse> {
+        let asked = request.get_ref();
+        let password_hash = if asked.options.is_some_and(|options| options.no_password) {
+            String::new()
+        } else {
+            let hash = self
+                .access
+                .passwords
+                .hash(asked.password.clone(), &asked.hashed_password);
+            hash.await.map_err(status::refused)?
+        };
+        let user = asked.name.clone();
+        let header = self
+            .change(
+                &request,
+                Change::AddUser {
+                    user,
+                    password_hash,
+                },
+            )
+            .await?;
+        Ok(Response::new(pb::AuthUserAddResponse { header }))
+    }
+
+    async fn user_change_password(
+        &self,
+        request: Request<pb::AuthUserChangePasswordRequest>,
+    ) -> Reply<pb::AuthUserChangePasswordResponse> {
+        let asked = request.get_ref();
+        let hash = self
+            .access
+            .passwords
+            .hash(asked.password.clone(), &asked.hashed_password);
+        let (user, password_hash) = (asked.name.clone(), hash.await.map_err(status::refused)?);
+        let header = self
+            .change(
+                &request,
+                Change::SetPassword {
+                    user,
+                    password_hash,
+                },
+            )
+            .await?;
+        Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+    }
+
+    async fn user_get(
+        &self,
+        request: Request<pb::AuthUserGetRequest>,
+    ) -> Reply<pb::AuthUserGetResponse> {
+        let (policy, name) = (
+            self.current_policy(&request).await?,
+            &request.get_ref().name,
+        );
+        let caller = Caller::of(request.extensions());
+        caller.is_about(format_args!("user {name}"));
+        check_reader(&policy, &caller.identity, |own| own == name)?;
+        let user = policy.record().users.get(name);
+        Ok(Response::new(pb::AuthUserGetResponse {
+            header: self.header(&request),
+            roles: user
+                .ok_or_else(|| status::refused(Refusal::UserNotFound))?
+                .roles
+                .clone(),
+        }))
+    }
+
+    async fn user_list(
+        &self,
+        request: Request<pb::AuthUserListRequest>,
+    ) -> Reply<pb::AuthUserListResponse> {
+        let users = self
+            .current_policy(&request)
+            .await?
+            .record()
+            .users
+            .keys()
+            .cloned()
+            .collect();
+        let header = self.header(&request);
+        Ok(Response::new(pb::AuthUserListResponse { header, users }))
+    }
+
+    async fn role_get(
+        &self,
+        request: Request<pb::AuthRoleGetRequest>,
+    ) -> Reply<pb::AuthRoleGetResponse> {
+        let (policy, name) = (
+            self.current_policy(&request).await?,
+            &request.get_ref().role,
+        );
+        let role = read_role(&policy, Caller::of(request.extensions()), name)?;
+        let keyspace = self.keyspace(&request)?;
+        let here = role
+            .permissions
+            .iter()
+            .filter(|held| held.keyspace == keyspace);
+        Ok(Response::new(pb::AuthRoleGetResponse {
+            header: self.header(&request),
+            perm: here.filter_map(|held| held.perm.clone()).collect(),
+            holdfast_permissions: role.permissions.clone(),
+        }))
+    }
+
+    async fn role_list(
+        &self,
+        request: Request<pb::AuthRoleListRequest>,
+    ) -> Reply<pb::AuthRoleListResponse> {
+        let roles = self
+            .current_policy(&request)
+            .await?
+            .record()
+            .roles
+            .keys()
+            .cloned()
+            .collect();
+        let header = self.header(&request);
+        Ok(Response::new(pb::AuthRoleListResponse { header, roles }))
+    }
+
+    async fn role_grant_permission(
+        &self,
+        request: Request<pb::AuthRoleGrantPermissionRequest>,
+    ) -> Reply<pb::AuthRoleGrantPermissionResponse> {
+        let (asked, keyspace) = (request.get_ref(), self.keyspace(&request)?);
+        // Check only the syntax of the name, because the keyspace may be created later.
+        holdfast_keyspace::name::check(keyspace).map_err(|why| {
+            status::bad_metadata(holdfast_proto::metadata::KEYSPACE, &why.to_string())
+        })?;
+        let change = Change::GrantPermission {
+            role: asked.name.clone(),
+            keyspace: keyspace.to_owned(),
+            permission: asked
+                .perm
+                .clone()
+                .ok_or_else(|| status::refused(Refusal::PermissionNotGiven))?,
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleGrantPermissionResponse {
+            header,
+        }))
+    }
+
+    async fn role_revoke_permission(
+        &self,
+        request: Request<pb::AuthRoleRevokePermissionRequest>,
+    ) -> Reply<pb::AuthRoleRevokePermissionResponse> {
+        let asked = request.get_ref();
+        let change = Change::RevokePermission {
+            role: asked.role.clone(),
+            keyspace: self.keyspace(&request)?.to_owned(),
+            key: asked.key.clone(),
+            end: asked.range_end.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleRevokePermissionResponse {
+            header,
+        }))
+    }
+
+    async fn auth_disable(
+        &self,
+        request: Request<pb::AuthDisableRequest>,
+    ) -> Reply<pb::AuthDisableResponse> {
+        let change = Change::Disable;
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthDisableResponse { header }))
+    }
+
+    async fn user_delete(
+        &self,
+        request: Request<pb::AuthUserDeleteRequest>,
+    ) -> Reply<pb::AuthUserDeleteResponse> {
+        let asked = request.get_ref();
+        let change = Change::DeleteUser {
+            user: asked.name.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserDeleteResponse { header }))
+    }
+
+    async fn user_grant_role(
+        &self,
+        request: Request<pb::AuthUserGrantRoleRequest>,
+    ) -> Reply<pb::AuthUserGrantRoleResponse> {
+        let asked = request.get_ref();
+        let change = Change::GrantRole {
+            user: asked.user.clone(),
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
+    }
+
+    async fn user_revoke_role(
+        &self,
+        request: Request<pb::AuthUserRevokeRoleRequest>,
+    ) -> Reply<pb::AuthUserRevokeRoleResponse> {
+        let asked = request.get_ref();
+        let change = Change::RevokeRole {
+            user: asked.name.clone(),
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
+    }
+
+    async fn role_add(
+        &self,
+        request: Request<pb::AuthRoleAddRequest>,
+    ) -> Reply<pb::AuthRoleAddResponse> {
+        let asked = request.get_ref();
+        let change = Change::AddRole {
+            role: asked.name.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleAddResponse { header }))
+    }
+
+    async fn role_delete(
+        &self,
+        request: Request<pb::AuthRoleDeleteRequest>,
+    ) -> Reply<pb::AuthRoleDeleteResponse> {
+        let asked = request.get_ref();
+        let change = Change::DeleteRole {
+            role: asked.role.clone(),
+        };
+        let header = self.change(&request, change).await?;
+        Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
+    }
+}

@@ -1,0 +1,369 @@
+//! Takes the steps of a lock, an election or an observer to their keyspace. `holdfast-locks` has the queue itself.
+//!
+//! The call stays on the node that received it. Like a keep-alive, each step uses the local replica while that is
+//! healthy, and otherwise another node. So a call outlasts a replica that is cut off, stalls or moves.
+//!
+//! The call is never forwarded, and each write of it has a retry id. So a lost replica has no contender that could
+//! write when it returns.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use holdfast_access::Identity;
+use holdfast_api_requests::{
+    caller::Access,
+    deadline,
+    forward::Forwarder,
+    keyspace::{Replicas, no_replica::Elsewhere},
+    large_reads::LargeReads,
+    metrics::Metrics,
+    phase::{Phase, PortState},
+    status,
+};
+use holdfast_config::Config;
+use holdfast_consensus::{
+    group::{Group, GroupError, RetryId},
+    watch::{KeyRange, Watch},
+};
+use holdfast_detector::Reporter;
+use holdfast_keyspace::{Registry, replacement::skip_former_revisions};
+use holdfast_locks::{Change, Keyspace, as_in_etcd};
+use holdfast_mvcc::validate;
+use holdfast_proto::{
+    command::{Command, answer::Result as Outcome, command::Op},
+    etcdserverpb::{
+        LeaseGrantRequest, LeaseGrantResponse, TxnRequest, TxnResponse, lease_server::Lease,
+    },
+    metadata::{HAS_LEADER, KEYSPACE, OUTCOME, outcome},
+};
+use holdfast_rpcs::Rpc;
+use holdfast_transport::Forwarded;
+use http::HeaderValue;
+use prost::Message;
+use tonic::{Code, Request, Status};
+
+use super::{
+    kv::{KvService, mismatch},
+    lease::LeaseService,
+    watch::{OwnWatch, Target},
+};
+use crate::{limits, watch::WatchService};
+
+/// What the Lock and Election services need for the steps of their callers.
+#[expect(missing_docs, reason = "each type explains its field")]
+pub struct Contenders {
+    pub config: Arc<Config>,
+    pub reporter: Reporter,
+    pub port: Arc<PortState>,
+    pub registry: Arc<Registry>,
+    pub reads: Arc<LargeReads>,
+    pub metrics: Arc<Metrics>,
+    pub forwarder: Arc<Forwarder>,
+    pub access: Arc<Access>,
+    pub replicas: Arc<Replicas>,
+    pub kv: Arc<KvService>,
+    pub leases: Arc<LeaseService>,
+    pub watch: Arc<WatchService>,
+}
+
+/// Gives one caller access to the lock and election queues of a keyspace, wherever its replicas are.
+pub(super) struct Queues {
+    pub service: Arc<Contenders>,
+    pub target: Target,
+}
+
+/// Runs the one write that a call stands for. It is a transaction with the metadata of the call. So it has the call's
+/// deadline and retry id, and it is forwarded if this node has no usable replica.
+pub(super) async fn write<T>(
+    service: &Contenders,
+    request: Request<T>,
+    txn: TxnRequest,
+) -> Result<TxnResponse, Status> {
+    let deadline = deadline::of_step(request.metadata());
+    let may_forward = request.extensions().get::<Forwarded>().is_none();
+    let answer = match service.kv.answer_txn(request.map(|_| txn.clone())).await {
+        Ok(answer) => Ok(answer.into_inner()),
+        Err(refusal) => match Elsewhere::of(&refusal).filter(|_| may_forward) {
+            Some(elsewhere) => {
+                service
+                    .forwarder
+                    .txn_elsewhere(elsewhere, &txn, deadline)
+                    .await
+            }
+            None => Err(refusal),
+        },
+    };
+    answer.map_err(as_in_etcd)
+}
+
+fn step_deadline() -> Instant {
+    Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT
+}
+
+impl Queues {
+    /// Opens the lock and election queues of the keyspace that a request names.
+    pub async fn of<T: Sync>(
+        service: &Arc<Contenders>,
+        request: &Request<T>,
+    ) -> Result<Self, Status> {
+        let mut target = Target::of(service.watch.clone(), request).await?;
+        // A node of an older version forwards the whole call. Its steps must still get around this replica.
+        target.is_relayed = false;
+        if target.wants_leader && target.healthy_replica().is_none() {
+            let mut headers = service.forwarder.own_headers();
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+            let elsewhere = Elsewhere::new(&target.keyspace, headers);
+            let nothing = TxnRequest::default();
+            let deadline = deadline::of_step(request.metadata());
+            service
+                .forwarder
+                .txn_elsewhere(&elsewhere, &nothing, deadline)
+                .await?;
+        }
+        Ok(Self {
+            service: service.clone(),
+            target,
+        })
+    }
+
+    /// Waits until this node sends its clients away. Returns a status that makes the client try another node.
+    pub fn interrupted(&self) -> impl Future<Output = Status> + use<> {
+        let port = self.service.port.clone();
+        async move {
+            port.until(|phase| phase > Phase::Serving).await;
+            Status::unavailable(status::SERVER_STOPPED)
+        }
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        let name = self.target.keyspace.parse();
+        let name = name.expect("the name of a keyspace is ASCII");
+        request.metadata_mut().insert(KEYSPACE, name);
+        request.extensions_mut().insert(self.target.caller.clone());
+        request
+    }
+
+    /// Runs a step on the local replica. Returns `None` if another node must take the step, because the replica has
+    /// failed meanwhile.
+    async fn while_healthy<T>(
+        &self,
+        group: &Group,
+        step: impl Future<Output = Result<T, Status>>,
+    ) -> Option<Result<T, Status>> {
+        let result = tokio::select! {
+            biased;
+            result = step => result,
+            () = group.until_degraded() => return None,
+        };
+        let is_for_others = result.as_ref().is_err_and(|status| {
+            let is_lost = self.target.healthy_replica().is_none();
+            Elsewhere::of(status).is_some() || (is_lost && status.code() == Code::Unavailable)
+        });
+        (!is_for_others).then_some(result)
+    }
+
+    /// Returns the metadata of a step for another node. It has no client address, so only this node audits the call.
+    fn elsewhere(&self, identity: &Identity) -> Result<Elsewhere, Status> {
+        self.target.check_not_replaced()?;
+        let service = &self.service;
+        let mut headers = service.forwarder.own_headers();
+        service.access.policies.sign(identity, &mut headers);
+        Ok(Elsewhere::new(&self.target.keyspace, headers))
+    }
+
+    /// Checks a write like one that the caller has sent itself.
+    async fn admit(&self, group: &Group, txn: &TxnRequest) -> Result<(), Status> {
+        let service = &self.service;
+        let limits = &service.config.limits;
+        validate::txn(txn, limits.txn_ops_max).map_err(status::invalid)?;
+        validate::size(txn.encoded_len(), limits.request_bytes_max).map_err(status::invalid)?;
+        service
+            .access
+            .policies
+            .confirm_for(&self.target.keyspace)
+            .await?;
+        let request = self.request(txn.clone());
+        let serving = service.replicas.group(&request).await?;
+        service
+            .access
+            .permit_request(&request, &serving, &service.reads)
+            .await?;
+        group
+            .quota()
+            .admit_request()
+            .map_err(|e| status::group(&e))?;
+        group.proposals().count_write();
+        Ok(())
+    }
+
+    async fn propose(
+        &self,
+        group: &Group,
+        txn: &TxnRequest,
+        id: Option<&RetryId>,
+    ) -> Result<TxnResponse, Status> {
+        let service = &self.service;
+        let command = Command {
+            client_id: id.map(|id| id.client_id.clone()).unwrap_or_default(),
+            request_seq: id.map_or(0, |id| id.seq),
+            op: Some(Op::Txn(txn.clone())),
+            ..Default::default()
+        };
+        if group.raft().shared().is_unwritten() {
+            let registered = service.registry.known().unwrap_or_default();
+            let skipped = skip_former_revisions(&registered, group, step_deadline());
+            skipped.await.map_err(|error| status::group(&error))?;
+        }
+        let proposed = group.propose(command, step_deadline()).await;
+        let proposed = proposed
+            .inspect_err(|_| service.metrics.proposals_failed.inc())
+            .map_err(|e| status::group(&e))?;
+        match proposed.answer.result {
+            Some(Outcome::Txn(mut answer)) => {
+                service.replicas.complete(&mut answer.header, proposed.term);
+                Ok(answer)
+            }
+            Some(Outcome::Error(error)) => Err(status::answered(&error)),
+            Some(other) => Err(mismatch(&other)),
+            None => Err(Status::internal("holdfast: the command has no answer")),
+        }
+    }
+
+    /// Runs a transaction on another node, with the caller's rights.
+    async fn forward(&self, txn: &TxnRequest, id: Option<&RetryId>) -> Result<TxnResponse, Status> {
+        let (service, caller) = (&self.service, &self.target.caller);
+        service.access.audit_request(caller, txn);
+        let elsewhere = self.elsewhere(&caller.identity)?;
+        service
+            .forwarder
+            .step_elsewhere(Rpc::KvTxn, elsewhere, txn, id)
+            .await
+    }
+}
+
+#[tonic::async_trait]
+impl Keyspace for Queues {
+    type RetryId = RetryId;
+
+    /// If two attempts take effect, the unused lease expires.
+    async fn grant(&self, request: LeaseGrantRequest) -> Result<i64, Status> {
+        let service = &self.service;
+        if let Some(group) = self.target.healthy_replica() {
+            let grant = service.leases.lease_grant(self.request(request));
+            if let Some(granted) = self.while_healthy(&group, grant).await {
+                return Ok(granted?.get_ref().id);
+            }
+        }
+        let elsewhere = self.elsewhere(&self.target.caller.identity)?;
+        let grant = service
+            .forwarder
+            .step_elsewhere(Rpc::LeaseGrant, elsewhere, &request, None);
+        let granted: LeaseGrantResponse = grant.await?;
+        Ok(granted.id)
+    }
+
+    async fn read(&self, txn: &TxnRequest) -> Result<TxnResponse, Status> {
+        let service = &self.service;
+        if let Some(group) = self.target.healthy_replica() {
+            // The call may have waited long for the lock, so check that the auth policy is still fresh.
+            service
+                .access
+                .policies
+                .confirm_for(&self.target.keyspace)
+                .await?;
+            let read = service.kv.answer_txn(self.request(txn.clone()));
+            if let Some(answer) = self.while_healthy(&group, read).await {
+                return Ok(answer?.into_inner());
+            }
+        }
+        self.forward(txn, None).await
+    }
+
+    async fn retry_id(&self) -> Result<RetryId, Status> {
+        if let Some(group) = self.target.healthy_replica() {
+            let take = async {
+                let id = group.proposals().own_retry_id(step_deadline()).await;
+                id.map_err(|e| status::group(&e))
+            };
+            if let Some(id) = self.while_healthy(&group, take).await {
+                return id;
+            }
+        }
+        let (service, elsewhere) = (&self.service, self.elsewhere(&Identity::Node)?);
+        let id = service
+            .forwarder
+            .take_retry_id(&elsewhere, step_deadline())
+            .await;
+        id.ok_or_else(status::no_leader)
+    }
+
+    fn forget(&self, id: RetryId) {
+        id.evicted();
+    }
+
+    async fn write(&self, txn: &TxnRequest, id: &RetryId) -> Result<TxnResponse, Status> {
+        let Some(group) = self.target.healthy_replica() else {
+            return self.forward(txn, Some(id)).await;
+        };
+        let write = async {
+            self.admit(&group, txn).await?;
+            self.propose(&group, txn, Some(id)).await
+        };
+        if let Some(answer) = self.while_healthy(&group, write).await {
+            return answer;
+        }
+        // The local attempt may have taken effect. Only the state machine can say that it has not.
+        let answer = self.forward(txn, Some(id)).await;
+        answer.map_err(|status| match status.metadata().get(OUTCOME) {
+            Some(said) if said == outcome::REFUSED => status,
+            _ => status::group(&GroupError::LeaderLost),
+        })
+    }
+
+    /// Runs as this node, because the caller may have lost its permissions.
+    async fn clean_up(
+        &self,
+        txn: &TxnRequest,
+        id: Option<&RetryId>,
+    ) -> Result<TxnResponse, Status> {
+        if let Some(group) = self.target.healthy_replica() {
+            let write = self.propose(&group, txn, id);
+            if let Some(answer) = self.while_healthy(&group, write).await {
+                return answer;
+            }
+        }
+        let elsewhere = self.elsewhere(&Identity::Node);
+        let elsewhere = elsewhere.map_err(|_| status::unknown_keyspace(&self.target.keyspace))?;
+        let service = &self.service;
+        service
+            .forwarder
+            .step_elsewhere(Rpc::KvTxn, elsewhere, txn, id)
+            .await
+    }
+
+    async fn wait_for(&self, change: Change) -> Result<(), Status> {
+        let keys = [(change.predecessor, true), (change.own, false)];
+        let watches = keys.map(|(key, no_put)| Watch {
+            range: KeyRange {
+                key,
+                end: Bytes::new(),
+            },
+            next: change.from_revision,
+            no_put,
+            ..Watch::default()
+        });
+        OwnWatch::new(&self.target, watches).next().await.map(drop)
+    }
+
+    fn outlasts_outage(&self) -> bool {
+        !self.target.wants_leader && self.target.check_not_replaced().is_ok()
+    }
+
+    fn with_distance(&self, time: Duration) -> Duration {
+        self.service.reporter.patience(time)
+    }
+}

@@ -1,0 +1,76 @@
+//! Charges what this node holds of a peer's answer to the budget for answers. The answer itself states its length.
+
+use bytes::Buf;
+use holdfast_consensus::{
+    group::GroupError,
+    raft::{NodeId, TransportError},
+};
+use holdfast_gateway::Reservation;
+use holdfast_proto::framing::PREFIX_BYTES;
+use holdfast_rpcs::{Answer, Rpc, declared};
+use http::{Request, Response};
+use tonic::body::Body;
+
+use super::{Forwarder, Kind, body::Beginning};
+use crate::{limits, status};
+
+/// Returns the memory that an answer takes on this node while its client does not read.
+fn held_bytes(rpc: Rpc, beginning: &Beginning) -> usize {
+    if declared(rpc).forwarding.answer == Answer::Stream {
+        return limits::PASSED_BUFFERED_BYTES;
+    }
+    let Some(first) = beginning.front().and_then(|frame| frame.data_ref()) else {
+        return 0;
+    };
+    match first
+        .get(1..PREFIX_BYTES)
+        .map(|mut length| length.get_u32() as usize)
+    {
+        // The gateway converts such an answer at once.
+        Some(length) if length <= limits::JSON_WHOLE_BYTES_MAX => {
+            (limits::JSON_EXPANSION_MAX * length).saturating_sub(limits::READ_FREE_BYTES_MAX)
+        }
+        _ => limits::PASSED_BUFFERED_BYTES,
+    }
+}
+
+impl Forwarder {
+    /// Like [`Self::ask`], but waits for the memory of a long answer, and adds it to the extensions. A read drops its
+    /// answer meanwhile, and asks again.
+    pub(super) async fn ask_within_budget(
+        &self,
+        node: NodeId,
+        (rpc, kind): (Rpc, Kind),
+        keyspace: &str,
+        call: impl Fn() -> Request<Body>,
+    ) -> Result<(Response<Body>, Beginning), TransportError> {
+        let mut reserved = None;
+        loop {
+            let (mut answer, beginning) = self.ask(node, rpc, call()).await?;
+            let bytes = held_bytes(rpc, &beginning);
+            if bytes == 0 {
+                return Ok((answer, beginning));
+            }
+            let held = reserved.get_or_insert_with(|| {
+                let contents = self.replicas.registry.known();
+                let keyspace = contents.as_ref().and_then(|it| it.keyspaces.get(keyspace));
+                self.reads
+                    .nothing((keyspace.map_or(0, |it| it.group_id), None))
+            });
+            if kind == Kind::Write {
+                if held.wait_for(bytes).await.is_err() {
+                    let unknown = status::group(&GroupError::TimedOut);
+                    return Ok((unknown.into_http(), Beginning::new()));
+                }
+            } else if !held.resize(bytes) {
+                drop((answer, beginning));
+                match held.wait_for(bytes).await {
+                    Ok(()) => continue,
+                    Err(refusal) => return Ok((refusal.into_http(), Beginning::new())),
+                }
+            }
+            answer.extensions_mut().insert(Reservation::new(reserved));
+            return Ok((answer, beginning));
+        }
+    }
+}

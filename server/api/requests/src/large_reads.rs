@@ -1,0 +1,402 @@
+//! Runs reads within shared bounds, and cancels a read when its caller is gone.
+//!
+//! ```text
+//!   request ─▶ read, and charge each value that is loaded ─▶ response ─▶ body in slices
+//!      ▲          │ on its task, or with a permit                │
+//!      │          │ on a blocking thread                         └── Held: its memory, until
+//!      └─ wait ◀──┘ out of memory: drop everything                   the connection has sent it
+//! ```
+//!
+//! Guarantees:
+//!
+//! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
+//! - All responses together hold at most [`MemoryBudgets::read_answers`], and one more response (`memory.rs`).
+//! - A small response never waits for memory. A read that waits holds no thread, permit, value or view of the store.
+//! - A small read does not wait for the permit of a large one. A request does not show how large its range is. So while
+//!   no permit is free, a read first gets a bounded trial.
+
+mod memory;
+mod paced;
+mod threads;
+mod walked;
+
+use std::{
+    cell::{Cell, RefCell},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use holdfast_config::MemoryBudgets;
+use holdfast_consensus::group::GroupError;
+use holdfast_mvcc::{self as mvcc, ReadError};
+use holdfast_store::state::{StateError, View};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use self::{memory::Memory, threads::Threads};
+use crate::{limits, status};
+
+pub use self::{
+    memory::{Held, Owner},
+    paced::{Chunks, paced, send_instead},
+    walked::Walked,
+};
+
+/// Why a scan of the state ended early.
+#[derive(Debug, thiserror::Error)]
+pub enum WalkError {
+    /// The state could not be read.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The caller cancelled the request.
+    #[error("the request was cancelled")]
+    GivenUp,
+    /// The read must wait for memory, and start again.
+    #[error("responses in flight use all the memory for reads")]
+    NoMemory,
+    /// The response would be larger than this many bytes, which no single one may.
+    #[error("the response is too large")]
+    TooLarge(usize),
+    /// The read was tried as a small one, but needs too many records or too much memory.
+    #[error("the read is not small")]
+    NotSmall,
+}
+
+/// Converts the error of a read to a gRPC status.
+pub fn refused(error: &ReadError<WalkError>) -> Status {
+    match error {
+        ReadError::State(mvcc::StateError::Read(WalkError::GivenUp)) => {
+            Status::cancelled("etcdserver: request canceled")
+        }
+        ReadError::State(mvcc::StateError::Read(WalkError::NoMemory)) => {
+            status::group(&GroupError::Overloaded)
+        }
+        ReadError::State(mvcc::StateError::Read(WalkError::TooLarge(bytes_max))) => {
+            status::answer_too_large(*bytes_max)
+        }
+        ReadError::State(mvcc::StateError::Read(WalkError::State(StateError::Closed))) => {
+            status::group(&GroupError::Stopped("its state is closed".into()))
+        }
+        error => status::unreadable(error),
+    }
+}
+
+/// Runs a node's potentially large reads, and limits their concurrency and memory.
+pub struct LargeReads {
+    large: Lane,
+    trials: Lane,
+    /// One for each permit of the two lanes.
+    threads: Threads,
+    memory: Arc<Memory>,
+}
+
+/// A limit on concurrent reads, with a bounded queue for the reads that wait.
+struct Lane {
+    /// One permit for each read that may run at a time.
+    working: Arc<Semaphore>,
+    /// One permit for each read that may wait in the queue.
+    waiting: Semaphore,
+}
+
+impl Lane {
+    fn new(working_max: usize) -> Self {
+        Self {
+            working: Arc::new(Semaphore::new(working_max)),
+            waiting: Semaphore::new(limits::READS_FOR_A_PLACE_MAX),
+        }
+    }
+
+    async fn enter(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let _queued = self
+            .waiting
+            .try_acquire()
+            .map_err(|_| status::group(&GroupError::Overloaded))?;
+        // Permits are granted in arrival order. A cancelled request leaves the queue.
+        let place = self.working.clone().acquire_owned().await;
+        place.map_err(|_| status::group(&GroupError::Stopped("reads have ended".into())))
+    }
+}
+
+impl LargeReads {
+    /// Creates the limits of a node's reads.
+    pub fn new(budgets: &MemoryBudgets) -> Self {
+        let memory = Memory::new(budgets.read_answers, budgets.largest_answer);
+        let working_max = budgets.read_answers / limits::READ_THREAD_BYTES;
+        Self::with(working_max.clamp(1, limits::READS_WORKING_MAX), memory)
+    }
+
+    #[cfg(test)]
+    fn bounded(working_max: usize, bytes_max: usize) -> Self {
+        Self::with(working_max, Memory::new(bytes_max, usize::MAX))
+    }
+
+    fn with(working_max: usize, memory: Memory) -> Self {
+        Self {
+            large: Lane::new(working_max),
+            trials: Lane::new(limits::READ_TRIALS_MAX),
+            threads: Threads::new(working_max + limits::READ_TRIALS_MAX),
+            memory: Arc::new(memory),
+        }
+    }
+
+    /// Returns an empty reservation for an answer of `owner`.
+    pub fn nothing(&self, owner: Owner) -> Held {
+        Held::nothing(self.memory.clone(), owner)
+    }
+
+    /// Returns whether any answer with so many keys, of at most `key_bytes` each with their values, is allowed.
+    pub fn allows(&self, keys: usize, key_bytes: usize) -> bool {
+        keys <= 1 || keys.saturating_mul(cost(key_bytes)) <= self.memory.answer_bytes_max
+    }
+
+    /// Returns the bytes of a range beyond which it is read and sent in chunks.
+    pub fn whole_range_bytes_max(&self) -> usize {
+        self.memory.bytes_max / limits::RANGE_WHOLE_FRACTION
+    }
+
+    /// Runs a read of a few records on this task. It calls `work` again after each wait for memory.
+    pub async fn run_here<T>(
+        mut held: Held,
+        work: impl Fn(&Reading) -> T,
+    ) -> Result<(T, Held), Status> {
+        loop {
+            let bytes;
+            (bytes, held) = match Reading::new(held, None, None).attempt(&work) {
+                (Ok(answer), held) => return Ok((answer, held)),
+                (Err(Lack::Memory(bytes)), held) => (bytes, held),
+                (Err(Lack::Permit), _) => unreachable!("only a trial lacks a permit"),
+            };
+            // Boxed, so that the future of a small read stays small.
+            Box::pin(held.wait_for(bytes)).await?;
+        }
+    }
+
+    /// Runs a large read on a blocking thread. It may call `work` several times. Dropping the future cancels the read.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        self.run_on_thread(self.nothing(Owner::default()), false, Arc::new(work))
+            .await
+    }
+
+    /// Like [`Self::run`], for a read that may be small.
+    pub async fn run_promptly<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        self.run_holding(self.nothing(Owner::default()), work).await
+    }
+
+    /// Like [`Self::run_promptly`], but charges the answer to `held`.
+    pub async fn run_holding<T: Send + 'static>(
+        &self,
+        held: Held,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        self.run_on_thread(held, true, Arc::new(work)).await
+    }
+
+    /// Runs `work` on a thread for large reads. If it `may_be_small`, it gets a bounded trial while no permit is free.
+    pub async fn run_on_thread<T: Send + 'static>(
+        &self,
+        mut held: Held,
+        mut may_be_small: bool,
+        work: Arc<impl Fn(&Reading) -> T + Send + Sync + 'static>,
+    ) -> Result<(T, Held), Status> {
+        let caller = Caller(Arc::default());
+        loop {
+            let (place, trial_records) = match self.large.working.clone().try_acquire_owned() {
+                Ok(place) => (place, None),
+                Err(_) if may_be_small => (
+                    self.trials.enter().await?,
+                    Some(limits::READ_TRIAL_RECORDS_MAX),
+                ),
+                Err(_) => (self.large.enter().await?, None),
+            };
+            let reading = Reading::new(held, Some(caller.0.clone()), trial_records);
+            let work = work.clone();
+            let attempt = self.threads.spawn(move || {
+                // The permit is held while the thread runs, even after a cancellation.
+                let _place = place;
+                reading.attempt(&*work)
+            });
+            let answer;
+            (answer, held) = attempt
+                .await
+                .map_err(|e| Status::internal(format!("holdfast: the read failed: {e}")))?;
+            match answer {
+                Ok(answer) => return Ok((answer, held)),
+                Err(Lack::Memory(bytes)) => held.wait_for(bytes).await?,
+                Err(Lack::Permit) => may_be_small = false,
+            }
+        }
+    }
+}
+
+/// What a read needs before it starts again.
+enum Lack {
+    /// A reservation of this many bytes.
+    Memory(usize),
+    /// The permit of a large read.
+    Permit,
+}
+
+/// A guard that cancels a large read when the waiting request is dropped.
+struct Caller(Arc<AtomicBool>);
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The state of one running read: its cancellation flag and memory reservation.
+///
+/// - The reservation covers only the part of the response beyond [`limits::READ_FREE_BYTES_MAX`].
+pub struct Reading {
+    /// `None` for a read on its own task.
+    given_up: Option<Arc<AtomicBool>>,
+    /// For a read that is tried as a small one: the records that it may still scan, or 0 once it has proved too large.
+    /// `None` for other reads.
+    trial_records: Cell<Option<usize>>,
+    /// Records scanned since the last check for cancellation.
+    walked: Cell<usize>,
+    /// Bytes of memory that the response uses so far.
+    kept: Cell<usize>,
+    /// The size of the reservation that was refused.
+    refused_bytes: Cell<Option<usize>>,
+    held: RefCell<Held>,
+}
+
+impl Reading {
+    fn new(held: Held, given_up: Option<Arc<AtomicBool>>, trial_records: Option<usize>) -> Self {
+        Reading {
+            given_up,
+            trial_records: Cell::new(trial_records),
+            walked: Cell::new(0),
+            kept: Cell::new(0),
+            refused_bytes: Cell::new(None),
+            held: RefCell::new(held),
+        }
+    }
+
+    /// Creates the state of a read that is usually small. It fails after [`limits::WALK_RECORDS_MAX`] records.
+    pub(crate) fn small_or_none(reads: &LargeReads) -> Self {
+        Self::new(
+            reads.nothing(Owner::default()),
+            None,
+            Some(limits::WALK_RECORDS_MAX),
+        )
+    }
+
+    /// Runs `work` once. An answer comes with the reservation that it needs until it is sent.
+    fn attempt<T>(self, work: &impl Fn(&Reading) -> T) -> (Result<T, Lack>, Held) {
+        let reserved_before = self.held.borrow().bytes();
+        let answer = work(&self);
+        let mut held = self.held.into_inner();
+        if let Some(refused) = self.refused_bytes.get() {
+            // The size of the answer is still unknown. Doubling keeps the attempts few.
+            let doubled = (2 * reserved_before).min(held.memory.answer_bytes_max);
+            return (Err(Lack::Memory(refused.max(doubled))), held);
+        }
+        if self.trial_records.get() == Some(0) {
+            held.resize(reserved_before);
+            return (Err(Lack::Permit), held);
+        }
+        held.resize(self.kept.get().saturating_sub(limits::READ_FREE_BYTES_MAX));
+        (Ok(answer), held)
+    }
+
+    /// Wraps a view of the store, so that scans check for cancellation and reserve memory for this read.
+    pub fn of<'a>(&'a self, view: &'a View) -> Walked<'a> {
+        Walked {
+            view,
+            reading: self,
+        }
+    }
+
+    /// Returns whom the answer counts for.
+    pub fn owner(&self) -> Owner {
+        self.held.borrow().owner.clone()
+    }
+
+    fn is_given_up(&self) -> bool {
+        let flag = self.given_up.as_ref();
+        flag.is_some_and(|given_up| given_up.load(Ordering::Relaxed))
+    }
+
+    /// Counts one scanned record, and periodically checks for cancellation.
+    fn walk(&self) -> Result<(), WalkError> {
+        let walked = self.walked.get() + 1;
+        if walked < limits::WALK_RECORDS_MAX {
+            self.walked.set(walked);
+            return Ok(());
+        }
+        self.walked.set(0);
+        if self.is_given_up() {
+            return Err(WalkError::GivenUp);
+        }
+        self.spend(walked)
+    }
+
+    /// Counts scanned records against the limit of a read that is tried as a small one. Fails at the limit.
+    fn spend(&self, records: usize) -> Result<(), WalkError> {
+        let left = self
+            .trial_records
+            .get()
+            .map(|it| it.saturating_sub(records));
+        self.trial_records.set(left);
+        if left == Some(0) {
+            return Err(WalkError::NotSmall);
+        }
+        Ok(())
+    }
+
+    fn is_small(&self) -> bool {
+        self.given_up.is_none()
+    }
+
+    /// Reserves memory for one more record of `bytes` in the response.
+    fn keep(&self, bytes: usize) -> Result<(), WalkError> {
+        let kept = self.kept.get() + cost(bytes);
+        let mut held = self.held.borrow_mut();
+        // A single value that could be written can also be read.
+        if kept > held.memory.answer_bytes_max && self.kept.get() > limits::READ_MEDIUM_BYTES_MAX {
+            return Err(WalkError::TooLarge(held.memory.answer_bytes_max));
+        }
+        if kept > limits::READ_MEDIUM_BYTES_MAX {
+            self.spend(usize::MAX)?;
+        }
+        let needed = kept.saturating_sub(limits::READ_FREE_BYTES_MAX);
+        // Reserve in steps, so that the lock is rarely taken.
+        let rounded = needed.next_multiple_of(limits::READ_STEP_BYTES);
+        if needed > held.bytes() && !held.resize(rounded) {
+            self.refused_bytes.set(Some(rounded));
+            return Err(WalkError::NoMemory);
+        }
+        self.kept.set(kept);
+        Ok(())
+    }
+
+    fn release(&self, bytes: usize) {
+        self.kept.set(self.kept.get().saturating_sub(cost(bytes)));
+    }
+
+    /// Records that all that was read so far has been dropped.
+    pub fn release_all(&self) {
+        self.kept.set(0);
+    }
+}
+
+/// Estimates the memory for a record of `bytes` in a response. The record exists twice, decoded and encoded, and its
+/// key and value are separate allocations.
+fn cost(bytes: usize) -> usize {
+    const ALLOCATIONS_BYTES: usize = 96;
+    2 * bytes + ALLOCATIONS_BYTES
+}
+
+#[cfg(test)]
+mod tests;

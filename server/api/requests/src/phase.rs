@@ -1,0 +1,118 @@
+//! Whether the client port takes new work. It follows the node's standing until the port closes.
+//!
+//! etcd's Go client spreads calls over all connections that are ready, and never repeats a write that has reached a
+//! server. So it must have a ready connection only while the phase is [`Phase::Serving`].
+
+use std::time::Duration;
+
+use holdfast_standing::Outward;
+use tokio::sync::watch;
+
+pub use holdfast_standing::Phase;
+
+/// The phase of a port.
+pub struct PortState {
+    standing: watch::Receiver<Outward>,
+    has_closed: watch::Sender<bool>,
+    /// The node counts as starting, because its cluster waits for its first restore.
+    is_held: watch::Sender<bool>,
+}
+
+impl PortState {
+    /// Creates a port that follows a node's standing.
+    pub fn new(standing: watch::Receiver<Outward>) -> Self {
+        Self {
+            standing,
+            has_closed: watch::Sender::new(false),
+            is_held: watch::Sender::new(false),
+        }
+    }
+
+    /// Creates a port that stays in one phase until it closes.
+    pub fn fixed(phase: Phase) -> Self {
+        let outward = Outward {
+            phase,
+            ..Outward::default()
+        };
+        Self::new(watch::channel(outward).1)
+    }
+
+    /// Sends all clients away for good.
+    pub fn close(&self) {
+        self.has_closed.send_replace(true);
+    }
+
+    /// Keeps clients away as from a starting node, or ends that.
+    pub fn hold(&self, is_held: bool) {
+        self.is_held.send_replace(is_held);
+    }
+
+    /// Returns whether clients wait for a first restore.
+    pub fn is_held(&self) -> bool {
+        *self.is_held.borrow()
+    }
+
+    /// Returns the present phase.
+    pub fn phase(&self) -> Phase {
+        if *self.has_closed.borrow() {
+            return Phase::Closed;
+        }
+        let phase = self.standing.borrow().phase;
+        if phase == Phase::Serving && self.is_held() {
+            return Phase::Starting;
+        }
+        phase
+    }
+
+    /// Returns whether the node takes clients now.
+    pub fn is_serving(&self) -> bool {
+        self.phase() == Phase::Serving
+    }
+
+    /// Waits for a phase that `is_wanted`, and returns it.
+    pub async fn until(&self, is_wanted: impl Fn(Phase) -> bool) -> Phase {
+        let (mut standing, mut has_closed) = (self.standing.clone(), self.has_closed.subscribe());
+        let mut is_held = self.is_held.subscribe();
+        loop {
+            let phase = self.phase();
+            if is_wanted(phase) {
+                return phase;
+            }
+            tokio::select! {
+                Ok(()) = standing.changed() => {}
+                _ = has_closed.changed() => {}
+                _ = is_held.changed() => {}
+            }
+        }
+    }
+
+    /// Waits until the node takes clients.
+    pub async fn until_serving(&self) {
+        self.until(|phase| phase == Phase::Serving).await;
+    }
+
+    /// Waits until the start has ended, for at most `time_max`. Returns whether the node serves.
+    pub async fn serves_within(&self, time_max: Duration) -> bool {
+        let started = self.until(|phase| phase != Phase::Starting);
+        tokio::time::timeout(time_max, started).await == Ok(Phase::Serving)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_follows_the_standing_until_it_closes() {
+        let (standing, receiver) = watch::channel(Outward::default());
+        let port = PortState::new(receiver);
+        let serve = async { standing.send_modify(|it| it.phase = Phase::Serving) };
+        assert!(tokio::join!(port.serves_within(Duration::from_secs(60)), serve).0);
+        drop(standing);
+        let sent_away = port.until(|phase| phase != Phase::Serving);
+        assert_eq!(
+            tokio::join!(sent_away, async { port.close() }).0,
+            Phase::Closed
+        );
+    }
+}

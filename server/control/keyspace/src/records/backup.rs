@@ -1,0 +1,92 @@
+//! The transactions of backups and restores.
+
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
+    v1::Keyspace,
+};
+
+use super::{
+    Contents, alarms_of, create, delete, deletion_of, drop, ending, key_of, none_dropped_after,
+    put, record, unchanged,
+};
+
+/// The records before and after a switch.
+pub struct Switch<'a> {
+    /// The keyspace that is replaced.
+    pub present: &'a Keyspace,
+    /// The loaded replacement, under its temporary name.
+    pub staged: &'a Keyspace,
+    /// The replacement under its final name.
+    pub switched: Keyspace,
+    /// The replaced keyspace under its new name. Without it, that keyspace is dropped.
+    pub kept: Option<Keyspace>,
+}
+
+pub(crate) const BACKUP_ID: &str = "registry/backup-id";
+
+/// Returns one transaction that creates a keyspace and drops any of the same name. So the name is never missing.
+pub(crate) fn put_in_place(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
+    let mut change = create(contents, keyspace);
+    if let Some(present) = contents.keyspaces.get(&keyspace.name) {
+        let (key, mut dropping) = (key_of(&keyspace.name), drop(contents, present));
+        change.compare.retain(|compare| compare.key != key);
+        dropping.success.retain(|op| *op != delete(key.clone()));
+        change.compare.append(&mut dropping.compare);
+        change.success.append(&mut dropping.success);
+    }
+    change
+}
+
+/// Returns the transaction that gives the name of a keyspace to the group that was staged for it.
+pub(crate) fn switch(contents: &Contents, switch: &Switch<'_>) -> TxnRequest {
+    let Switch {
+        present, staged, ..
+    } = switch;
+    let (key, staged_key) = (key_of(&present.name), key_of(&staged.name));
+    let mut change = match &switch.kept {
+        Some(kept) => keep(contents, present, kept),
+        None => drop(contents, present),
+    };
+    change
+        .compare
+        .push(unchanged(staged_key.clone(), staged.mod_revision));
+    change.success.retain(|op| *op != delete(key.clone()));
+    change
+        .success
+        .extend([delete(staged_key), put(key, record(&switch.switched))]);
+    change
+}
+
+/// Returns the transaction that moves the group of `present` to the record `kept`.
+fn keep(contents: &Contents, present: &Keyspace, kept: &Keyspace) -> TxnRequest {
+    TxnRequest {
+        compare: vec![
+            unchanged(key_of(&present.name), present.mod_revision),
+            none_dropped_after(contents.revision),
+            unchanged(key_of(&kept.name), 0),
+            unchanged(deletion_of(&kept.name), 0),
+        ],
+        success: vec![
+            put(key_of(&kept.name), record(kept)),
+            // An alarm could refuse the command that seals the group.
+            delete(alarms_of(present.group_id)),
+            ending(present),
+        ],
+        failure: Vec::new(),
+    }
+}
+
+/// Returns the transaction that writes the backup id if there is none, and reads it otherwise.
+pub(crate) fn draw_id(drawn: u64) -> TxnRequest {
+    let read = Request::RequestRange(RangeRequest {
+        key: BACKUP_ID.into(),
+        ..Default::default()
+    });
+    TxnRequest {
+        compare: vec![unchanged(BACKUP_ID, 0)],
+        success: vec![put(BACKUP_ID, format!("{drawn:016x}"))],
+        failure: vec![RequestOp {
+            request: Some(read),
+        }],
+    }
+}

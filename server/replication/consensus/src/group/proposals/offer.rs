@@ -1,0 +1,250 @@
+//! Offers a command to a leader once: to the local Raft instance, or to another node. The parent module
+//! decides what follows.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use holdfast_leadership::View;
+use holdfast_mvcc as mvcc;
+use holdfast_proto::{
+    command::{Answer, Command},
+    peer::{self, forward::Request, forward_error::Kind, forward_reply::Reply},
+};
+use prost::Message;
+
+use super::{Proposals, copies::Binding};
+use crate::{
+    group::{GroupError, leader_retry::Presumed, quota::write_budget},
+    limits,
+    raft::{Committed, NodeId, ProposeError, TransportError},
+};
+
+/// The message with which every version refuses a request of a later version. It must never change.
+pub(crate) const UNKNOWN_REQUEST: &str = "the request names no operation";
+
+/// An encoded command.
+pub(crate) struct Offer {
+    pub command: Bytes,
+    /// The command may be batched with others in one entry.
+    pub may_share: bool,
+    /// What the command costs in the budget of writes. `None` if it must never wait.
+    pub cost: Option<u64>,
+}
+
+impl Offer {
+    pub(crate) fn of(command: &Command) -> Self {
+        Self::with_encoding(command, command.encode_to_vec().into())
+    }
+
+    pub(crate) fn with_encoding(command: &Command, encoded: Bytes) -> Self {
+        Self {
+            may_share: command.op.as_ref().is_some_and(mvcc::should_share),
+            cost: Some(write_budget::cost(command.op.as_ref(), encoded.len())),
+            command: encoded,
+        }
+    }
+}
+
+/// The outcome of one attempt to propose a command.
+pub(crate) enum Attempt {
+    Done(Committed),
+    /// The command is in no entry that can commit. Holds the current leader, if one is known.
+    NotAppended(Option<Presumed>),
+    /// The command may have been appended to the log.
+    Unknown,
+    Failed(GroupError),
+}
+
+/// Returns whether to send `leader` a copy of a command of this size now. On a link that drops large packets, one such
+/// packet holds up the connection for seconds.
+fn is_worth_a_copy(view: &View, leader: NodeId, bytes: usize) -> bool {
+    if !view.is_blocked(view.me(), leader) {
+        return true;
+    }
+    // The leader must hear of the fault on the same connection, and small copies can add up to a large packet. Its
+    // successor then gets the command.
+    if view.is_outranked(leader) {
+        return false;
+    }
+    bytes <= limits::BLOCKED_LINK_COPY_BYTES_MAX
+}
+
+impl Proposals {
+    /// Binds an attempt to the term of `leader`. Returns `None` if that node has shown that its version cannot bind
+    /// commands.
+    pub(in crate::group) fn bind(&self, leader: Presumed) -> Option<Binding> {
+        let is_old = self.old_leader_term.load(Ordering::Relaxed) == leader.term;
+        (self.replica.leads(leader.node) || !is_old).then(|| self.copies.bind(leader.term))
+    }
+
+    /// Offers a command to `leader`, which appends it only in the term of `binding` if one is given.
+    pub(in crate::group) async fn offer(
+        &self,
+        leader: Presumed,
+        offer: &Offer,
+        binding: Option<Binding>,
+    ) -> Attempt {
+        let attempt = if self.replica.leads(leader.node) {
+            self.offer_here(offer, binding.map(|it| it.term)).await
+        } else {
+            self.offer_there(leader, offer, binding).await
+        };
+        let is_news = |other: &Presumed| other.node != leader.node || other.term > leader.term;
+        match attempt {
+            Attempt::NotAppended(other) => Attempt::NotAppended(other.filter(is_news)),
+            attempt => attempt,
+        }
+    }
+
+    /// Offers a command to the local Raft instance, which appends it only in `term` if one is given.
+    pub(in crate::group) async fn offer_here(&self, offer: &Offer, term: Option<u64>) -> Attempt {
+        if self.replica.elector.is_powerless() {
+            return Attempt::NotAppended(None);
+        }
+        let turn = match self.quota.write_share.get().zip(offer.cost) {
+            Some((share, cost)) => Some(share.turn(cost).await),
+            None => None,
+        };
+        if let Err(error) = self.quota.admit_growth(&offer.command) {
+            return Attempt::Failed(error);
+        }
+        let command = offer.command.clone();
+        #[cfg(feature = "planted-bugs")]
+        let term =
+            term.filter(|_| !holdfast_planted::is(holdfast_planted::Bug::CommandIgnoresItsTerm));
+        let proposed = if offer.may_share {
+            self.replica.raft.propose_shared(command, term).await
+        } else {
+            // Boxed, so that this rare and large future does not enlarge the future of every proposal.
+            Box::pin(self.replica.raft.propose_alone(command, term)).await
+        };
+        match proposed {
+            Ok(done) => {
+                debug_assert!(
+                    term.is_none_or(|term| term == done.term),
+                    "a command of term {term:?} was committed in term {}",
+                    done.term
+                );
+                if let Some(turn) = turn {
+                    let own_sync = self.replica.raft.sync_time().expected();
+                    turn.committed(own_sync.max(self.replica.raft.pace().sync));
+                }
+                Attempt::Done(done)
+            }
+            Err(ProposeError::NotLeader(other)) => {
+                let term = self.replica.leadership().borrow().term;
+                Attempt::NotAppended(other.map(|node| Presumed { node, term }))
+            }
+            Err(ProposeError::Unknown | ProposeError::Stopped(_)) => Attempt::Unknown,
+        }
+    }
+
+    /// Sends copies of an attempt that got no answer, until `leader` has answered one or its term is over.
+    pub(in crate::group) async fn send_copies(
+        &self,
+        leader: Presumed,
+        offer: &Offer,
+        binding: Binding,
+    ) {
+        // Mostly the leader has failed, and the next one is known within this time.
+        let mut pause = self.replica.raft.pace().settles_within();
+        loop {
+            tokio::time::sleep(pause).await;
+            if self.replica.leads(leader.node) || self.replica.raft.term() > binding.term {
+                return;
+            }
+            if !is_worth_a_copy(
+                &self.replica.elector.view(),
+                leader.node,
+                offer.command.len(),
+            ) {
+                continue;
+            }
+            let copy = self.forwarded(offer, Some(binding));
+            if self
+                .replica
+                .transport
+                .forward(leader.node, copy)
+                .await
+                .is_ok()
+            {
+                return;
+            }
+            pause *= 2;
+        }
+    }
+
+    fn forwarded(&self, offer: &Offer, binding: Option<Binding>) -> peer::Forward {
+        let command = offer.command.clone();
+        let request = match binding {
+            Some(binding) => Request::BoundCommand(peer::BoundCommand {
+                term: binding.term,
+                command,
+                is_lz4: false,
+                sender: binding.sender,
+                attempt: binding.attempt,
+            }),
+            None => Request::Command(command),
+        };
+        peer::Forward {
+            // The transport numbers the requests of a connection.
+            id: 0,
+            group_id: self.replica.id(),
+            request: Some(request),
+            ..Default::default()
+        }
+    }
+
+    async fn offer_there(
+        &self,
+        leader: Presumed,
+        offer: &Offer,
+        binding: Option<Binding>,
+    ) -> Attempt {
+        if self.replica.is_dead(leader.node) {
+            return Attempt::NotAppended(None);
+        }
+        let request = self.forwarded(offer, binding);
+        let reply = self.replica.transport.forward(leader.node, request).await;
+        match reply.map(|it| it.reply) {
+            Ok(Some(Reply::Applied(applied))) => match Answer::decode(applied.answer) {
+                Ok(answer) => Attempt::Done(Committed {
+                    term: applied.term,
+                    index: applied.index,
+                    answer,
+                }),
+                Err(error) => {
+                    tracing::error!(leader = leader.node, %error, "cannot decode an answer of the leader");
+                    Attempt::Unknown
+                }
+            },
+            Ok(Some(Reply::Error(error))) => {
+                if error.message == UNKNOWN_REQUEST {
+                    self.old_leader_term.store(leader.term, Ordering::Relaxed);
+                }
+                refused(error)
+            }
+            Ok(_) | Err(TransportError::Lost { .. }) => Attempt::Unknown,
+            Err(TransportError::Unreachable { .. } | TransportError::Refused { .. }) => {
+                Attempt::NotAppended(None)
+            }
+            Err(TransportError::Overloaded { .. }) => Attempt::Failed(GroupError::Overloaded),
+        }
+    }
+}
+
+fn refused(error: peer::ForwardError) -> Attempt {
+    match error.kind() {
+        Kind::NotLeader => {
+            let (node, term) = (error.leader, error.term);
+            Attempt::NotAppended((node != 0).then_some(Presumed { node, term }))
+        }
+        Kind::Overloaded => Attempt::Failed(GroupError::Overloaded),
+        Kind::NoSpace => Attempt::Failed(GroupError::NoSpace),
+        Kind::KeyspaceFull => Attempt::Failed(GroupError::Full(error.message)),
+        Kind::Corrupt => Attempt::Failed(GroupError::Corrupt),
+        Kind::Stopped => Attempt::NotAppended(None),
+        Kind::Unsupported => Attempt::Failed(GroupError::Unsupported(error.message)),
+        Kind::UnknownOutcome | Kind::Unspecified => Attempt::Unknown,
+    }
+}
