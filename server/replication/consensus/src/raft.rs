@@ -60,16 +60,6 @@ mod type_config;
 mod voters;
 mod workarounds;
 
-/// The internals that planted bugs use. A planted bug is a deliberate fault that the tests must detect.
-#[cfg(feature = "planted-bugs")]
-pub(crate) mod planted {
-    pub(crate) use super::{
-        codec::log_id,
-        state_machine::GroupStateMachine,
-        type_config::{LeaderId, Membership, Vote},
-    };
-}
-
 #[cfg(test)]
 pub(crate) mod scripted;
 #[cfg(test)]

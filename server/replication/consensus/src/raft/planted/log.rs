@@ -3,7 +3,7 @@
 use holdfast_planted::{Bug, is};
 use holdfast_wal::{Entry, GroupLog};
 
-use crate::raft::planted::{LeaderId, Vote};
+use crate::raft::type_config::{LeaderId, Vote};
 
 /// Derives a vote from the last log entry, for the bug that never stores votes. The node then votes again in every
 /// later term.

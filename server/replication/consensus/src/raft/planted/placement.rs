@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use holdfast_planted::{Bug, is};
 use holdfast_proto::peer::TransferLeaderRequest;
 
-use crate::raft::planted::Membership;
+use crate::raft::type_config::Membership;
 
 /// Reduces a joint membership to its old voters, so that the new voters do not count for a quorum.
 pub(crate) fn with_the_old_voters_only(both: Membership) -> Membership {

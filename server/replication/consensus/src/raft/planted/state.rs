@@ -6,10 +6,7 @@ use holdfast_planted::{Bug, is};
 use holdfast_proto::command::Command;
 use holdfast_wal::GroupLog;
 
-use crate::raft::{
-    NodeId,
-    planted::{GroupStateMachine, log_id},
-};
+use crate::raft::{NodeId, codec::log_id, state_machine::GroupStateMachine};
 
 /// Whether this node imitates an older version that skips unknown commands.
 static IS_OLDER: AtomicBool = AtomicBool::new(false);
