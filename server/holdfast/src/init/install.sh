@@ -46,7 +46,7 @@ check_backup_directory() {
   skip="or run install --skip-backup-check"
   as_holdfast test -d "$backups/." || die "the backup directory $backups is missing or closed: mount it, $skip"
   as_holdfast test -w "$backups" || die "the user holdfast (id $(id -u holdfast)) cannot write to $backups, whose owner has the id \
-$(stat -L -c %u "$backups"): give it the same id on all nodes and make it the owner, $skip"
+$(stat -Lc %u "$backups"): give the user that id if other nodes write there, otherwise make it the owner, $skip"
   # A cluster of one node needs no share.
   case $settings in
     *'join = []'*) [ "$(printf '%s\n' "$settings" | grep -cFx '[[cluster.members]]')" -gt 1 ] || return 0 ;;

@@ -15,7 +15,10 @@ const SYSTEM: &str = r#"
 id() { echo 0; }
 sleep() { :; }
 setpriv() { shift 5; [ "$2" != -w ] || [ ! -e "$ROOT/read-only" ] || return 1; "$@"; }
-stat() { [ "$3" = "$ROOT/share" ] && [ -e "$ROOT/mounted" ] && echo 1 || echo 2; }
+stat() {
+  [ "$2" != %u ] || { echo 777; return; }
+  [ "$3" = "$ROOT/share" ] && [ -e "$ROOT/mounted" ] && echo 1 || echo 2
+}
 systemctl() {
   [ "$1" != cat ] || { [ ! -e "$ROOT/no-unit" ]; return; }
   echo "$*" >>"$ROOT/calls"
@@ -128,7 +131,8 @@ fn several_nodes_need_a_mounted_share_unless_the_check_is_skipped() {
     host.refuses("is missing");
     host.write("share/file", "");
     host.write("read-only", "");
-    host.refuses("cannot write");
+    host.refuses("(id 0) cannot write");
+    host.refuses("whose owner has the id 777:");
     fs::remove_file(host.path("read-only")).unwrap();
     host.refuses("same file system");
     host.install(&["--skip-backup-check"], 0);

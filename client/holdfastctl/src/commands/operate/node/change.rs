@@ -296,7 +296,7 @@ pub async fn replace(
         };
         let intro = format!(
             "Start a node that can replace {}, with `holdfast init DIR --add {}=HOST`. \
-             Or add the other nodes' cluster name and TLS settings to:",
+             Or run this, with the cluster name and the TLS settings of the other nodes:",
             old.label(),
             old.member.zone
         );
