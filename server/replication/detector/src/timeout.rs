@@ -41,14 +41,6 @@ impl RoundTrip {
     /// Adds a measured round trip. `of_outage` means that the peer was suspected while the message was in flight.
     pub fn measured(&mut self, sample: Duration, of_outage: bool, now: Time) {
         let sample = sample.min(limits::ROUND_TRIP_COUNTED_MAX);
-        if self.measured.is_some() && sample > self.floor + limits::ROUND_TRIP_LATE_BY {
-            let second = now.since(Time::default()).as_secs();
-            // No round trip is measured while TCP waits to retransmit. So a long one also marks the previous second as
-            // late.
-            for second in second.saturating_sub(u64::from(sample > SECOND))..=second {
-                self.late_in[place(second)] = Some(second);
-            }
-        }
         self.floor = match self.measured {
             None => sample,
             Some(_) => sample.min((self.floor * 63 + sample) / 64),
@@ -67,6 +59,20 @@ impl RoundTrip {
             sample
         };
         self.longest = self.longest.max(lasting);
+    }
+
+    /// Marks this second as late if the link has delayed a round trip. `lateness` is the sum of both detectors'
+    /// scheduling delays. A message can wait that long for a CPU, which says nothing about the link.
+    pub fn mark_if_late(&mut self, sample: Duration, lateness: Duration, now: Time) {
+        let on_link = sample.saturating_sub(lateness);
+        if self.measured.is_none() || on_link <= self.floor + limits::ROUND_TRIP_LATE_BY {
+            return;
+        }
+        let second = now.since(Time::default()).as_secs();
+        // No round trip is measured while TCP waits to retransmit. So a long one also marks the previous second.
+        for second in second.saturating_sub(u64::from(on_link > SECOND))..=second {
+            self.late_in[place(second)] = Some(second);
+        }
     }
 
     fn forget(&mut self, now: Time) {
@@ -184,7 +190,11 @@ mod tests {
     fn lost_packets_make_many_seconds_late_and_one_outage_few() {
         let late_seconds = |sample_ms: fn(u64) -> u64, asked_ms| {
             let mut link = RoundTrip::default();
-            (0..200).for_each(|beat| link.measured(ms(sample_ms(beat)), false, at(beat * 50)));
+            for beat in 0..200 {
+                let (sample, now) = (ms(sample_ms(beat)), at(beat * 50));
+                link.mark_if_late(sample, ms(20), now);
+                link.measured(sample, false, now);
+            }
             link.late_seconds(at(asked_ms))
         };
         let lossy = |beat| if beat % 20 == 5 { 300 } else { 80 };

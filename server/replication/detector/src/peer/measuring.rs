@@ -53,6 +53,9 @@ impl Peer {
             // Skip this round trip. The delay was a single pause, so exact measurements will follow.
             return;
         };
+        let lateness = arrival.lateness + message.lateness;
+        self.round_trip
+            .mark_if_late(sample, lateness, arrival.read_at);
         let of_outage = self.by_heartbeats.is_some() || echo <= self.cleared_at;
         self.round_trip.measured(sample, of_outage, arrival.read_at);
     }
@@ -62,6 +65,7 @@ impl Peer {
 mod tests {
     use std::time::Instant;
 
+    use holdfast_host::Activity;
     use rand::RngExt;
 
     use super::*;
@@ -89,6 +93,34 @@ mod tests {
                     measured.abs_diff(round_trip) <= ms(2) + round_trip / 4,
                     "seed {seed}: {measured:?}"
                 );
+            }
+        }
+    }
+
+    #[test]
+    fn waits_for_the_cpu_make_no_round_trip_late() {
+        let ms = Duration::from_millis;
+        for seed in 0..40 {
+            let mut world = World::new(seed, 5, |_| Latency {
+                least: ms(1),
+                jitter: Duration::ZERO,
+            });
+            let activity = Activity {
+                writes: seed % 2 == 0,
+                needs_peers: true,
+                leads: false,
+            };
+            (1..=5).for_each(|node| world.set_activity(node, activity));
+            for _ in 0..600 {
+                let node = world.rng.random_range(1..=5);
+                let wait = ms(world.rng.random_range(0..150));
+                world.delay(node, wait);
+                world.run(world.now + ms(25), |_, _| ());
+            }
+            for node in world.nodes.values() {
+                for (_, measured) in node.machine.as_ref().unwrap().measured(Instant::now()) {
+                    assert!(measured.late_seconds <= 1, "seed {seed}: {measured:?}");
+                }
             }
         }
     }
