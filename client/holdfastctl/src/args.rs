@@ -14,7 +14,7 @@ use holdfast_client::{Delete, Get, Put, SortOrder, SortTarget};
 
 pub use self::{
     bench::{BenchArgs, BenchCommand, BenchOf, Workload, ZonesArgs},
-    global::{Global, WriteOut, ask_password, name_and_password, tls_files},
+    global::{Global, WriteOut, name_and_password, tls_files},
     values::{bytes, duration, id, lease_id, number, ttl},
 };
 use crate::{encoding::Encoding, exit::Failure};

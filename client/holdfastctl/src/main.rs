@@ -22,6 +22,7 @@ mod encoding;
 mod etcdctl;
 mod exit;
 mod output;
+mod password;
 mod signals;
 mod txn_json;
 mod txn_text;

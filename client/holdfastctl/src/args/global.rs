@@ -9,7 +9,7 @@ use holdfast_tls::{Credentials, Dialer, FileError};
 use holdfast_settings::password_file;
 
 use super::{duration, values::one_zone};
-use crate::{encoding::Encoding, exit::Failure, output::Format};
+use crate::{encoding::Encoding, exit::Failure, output::Format, password};
 
 #[derive(Debug, ClapArgs)]
 #[command(next_help_heading = "Global options")]
@@ -189,20 +189,10 @@ pub fn name_and_password(user: &str, password: Option<&str>) -> Result<(String, 
             Some((name, password)) => (name.to_owned(), password.to_owned()),
             None => (
                 user.to_owned(),
-                ask_password(&format!("Password of {user}: "))?,
+                password::ask(&format!("Password of {user}: "))?,
             ),
         },
     )
-}
-
-/// Reads a password from the terminal without echoing it.
-pub fn ask_password(prompt: &str) -> Result<String, Failure> {
-    rpassword::prompt_password(prompt).map_err(|error| match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => Failure::usage("no password was entered"),
-        _ => Failure::usage(format!(
-            "cannot ask for the password on a terminal ({error}); pass NAME:PASSWORD, or --password-file for --user"
-        )),
-    })
 }
 
 /// Returns `None` if none of the three files is given.

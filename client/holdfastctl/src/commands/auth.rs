@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::revocations;
 use crate::{
-    args::ask_password,
     exit::{Code, Failure},
     output::{Format, Screen},
+    password,
 };
 
 const ROOT: &str = "root";
@@ -119,8 +119,8 @@ pub struct Input {
 impl Input {
     fn new_password(&self, name: &str) -> Result<String, Failure> {
         if self.interactive.unwrap_or(io::stdin().is_terminal()) {
-            let password = ask_password(&format!("Password of {name}: "))?;
-            if password != ask_password("Type it again: ")? {
+            let password = password::ask(&format!("Password of {name}: "))?;
+            if password != password::ask("Type it again: ")? {
                 return Err(Failure::usage("the passwords differ"));
             }
             return Ok(password);

@@ -18,3 +18,4 @@ mod mock;
 mod mocked;
 mod needs_etcd;
 mod operate;
+mod terminal;
