@@ -45,6 +45,8 @@ use crate::limits;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+const WAITING: &str =
+    "the cluster serves when it has restored its backup (restore.from) or etcd's directory";
 const NEWEST_IS_LOST: &str = "only a lost member had etcd's newest state. To take this member's, move its etcd-member-N/ into an \
     empty data directory as member/, and start with --force-new-cluster";
 
@@ -125,7 +127,7 @@ impl FirstRestore {
     /// future does this node's part of the restore, and completes when the restore is over.
     pub fn hold_clients(asks: Option<Self>, cluster: OwnCluster) -> BoxFuture<'static, ()> {
         if asks.is_some() || cluster.registry.members.now().begins_with_restore {
-            cluster.hold(Some(waiting_text("")));
+            cluster.hold(Some(WAITING.to_owned()));
         }
         Box::pin(async move {
             loop {
@@ -134,7 +136,7 @@ impl FirstRestore {
                     Ok(true) if asks.as_ref().is_some_and(|it| it.is_followed_by_restart) => return,
                     Ok(true) => return cluster.hold(None),
                     Err(error) if cluster.port.is_held() => {
-                        cluster.hold(Some(waiting_text(&error.to_string())))
+                        cluster.hold(Some(format!("{WAITING}, which is delayed: {error}")))
                     }
                     Ok(false) | Err(_) => {}
                 }
@@ -345,7 +347,7 @@ fn report_progress(cluster: &OwnCluster) -> impl FnMut(Event<'_>) + Send {
             let progress = Progress::after(began.elapsed(), keys, of);
             let progress = progress.describe(|count| format!("{count} keys"));
             tracing::info!(keyspace, keys, of, progress, "restore: loading");
-            cluster.hold(Some(format!("{}; loading {progress}", waiting_text(""))));
+            cluster.hold(Some(format!("{WAITING}; loading {progress}")));
         }
     }
 }
@@ -403,14 +405,10 @@ fn deadline() -> Instant {
     Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT
 }
 
+/// Says why clients are refused. `problem` is that of the last attempt, and is empty if none has failed.
 fn waiting_text(problem: &str) -> String {
     match problem {
-        "" => {
-            "the cluster serves when it has restored its backup (restore.from) or etcd's directory"
-                .to_owned()
-        }
-        _ => format!(
-            "the cluster serves when it has restored its backup (restore.from) or etcd's directory, which fails: {problem}"
-        ),
+        "" => WAITING.to_owned(),
+        _ => format!("{WAITING}, which fails: {problem}"),
     }
 }

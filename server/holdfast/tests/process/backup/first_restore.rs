@@ -47,6 +47,24 @@ fn the_log_has_the_plan_of_each_of_many_similar_keyspaces() {
 }
 
 #[test]
+fn a_founder_that_waits_for_the_others_reports_no_failure() {
+    run(async |rng| {
+        let folder = Folder::new();
+        let archive = folder.archive().display().to_string();
+        let mut new = Cluster::down(rng, |it| it.restore.from.clone_from(&archive));
+        new.node_mut(1).start();
+        let warnings = until("the node says why it waits", PATIENCE, async || {
+            let warnings = new.node(1).admin().warnings(WarningsRequest {}).await;
+            let warnings = format!("{warnings:?}");
+            holds_in(warnings.contains("directory, which"), warnings.clone())?;
+            Ok(warnings)
+        })
+        .await;
+        assert!(warnings.contains("which is delayed"), "{warnings}");
+    });
+}
+
+#[test]
 fn a_snapshot_starts_a_cluster_but_never_replaces_the_data_of_one() {
     run(async |rng| {
         let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
