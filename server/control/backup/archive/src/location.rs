@@ -19,7 +19,6 @@ use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt, path::PathBuf, str::FromS
 use object_store::{
     ObjectStore,
     aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
-    local::LocalFileSystem,
     path::Path,
     prefix::PrefixStore,
 };
@@ -117,10 +116,7 @@ impl Location {
                 if create {
                     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
                 }
-                // Fail early, because the object store would treat an unreadable directory as empty.
-                std::fs::read_dir(path)?;
-                let store = LocalFileSystem::new_with_prefix(path)?.with_fsync(true);
-                Ok(Arc::new(directory::Directory(store)))
+                Ok(Arc::new(directory::Directory::open(path)?))
             }
             Place::S3(bucket) => {
                 let store = S3Store::new(bucket.builder(environment)?, limits::REQUEST_TIME_MAX)?;

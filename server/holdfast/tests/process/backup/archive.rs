@@ -1,14 +1,18 @@
 //! Scheduled and continuous backup, and `restore --at`.
 
 use std::{
-    fs,
+    fs::{self, Permissions},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     time::{Duration, SystemTime},
 };
 
 use holdfast_server::config::BackupMode;
 use rand::rngs::StdRng;
 
-use super::tool::{S3_KEYS, ctl, keys, put, refused, until_archived};
+use super::{
+    store::Folder,
+    tool::{S3_KEYS, command_of, ctl, keys, put, refused, until_archived},
+};
 use crate::{
     harness::{Cluster, Node, PATIENCE, Workdir, run, until},
     http::client::Http,
@@ -36,6 +40,43 @@ async fn cluster_with_archive(rng: &mut StdRng, to: &str) -> Cluster {
     )
     .await;
     cluster
+}
+
+#[test]
+fn a_user_who_cannot_read_the_archive_learns_its_owner() {
+    const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
+    const CAP_DAC_READ_SEARCH: libc::c_ulong = 2;
+    run(async |rng| {
+        let folder = Folder::new();
+        let mut cluster = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
+        until_archived(&cluster, put(&cluster.client(1).await, "a", "1").await).await;
+        cluster.kill_all();
+
+        let archive = folder.archive();
+        let line = format!("restore --list --from {}", archive.display());
+        for closed in [archive.clone(), archive.join("default")] {
+            let mut command = command_of(&cluster, &line);
+            // SAFETY: `prctl` is async-signal-safe. It fails for a user other than root, who has no such rights.
+            unsafe {
+                command.pre_exec(|| {
+                    libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_OVERRIDE);
+                    libc::prctl(libc::PR_CAPBSET_DROP, CAP_DAC_READ_SEARCH);
+                    Ok(())
+                })
+            };
+            let before = fs::metadata(&closed).unwrap();
+            fs::set_permissions(&closed, Permissions::from_mode(0)).unwrap();
+            let output = command.output().await.unwrap();
+            fs::set_permissions(&closed, before.permissions()).unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            let (closed, owner) = (closed.display(), before.uid());
+            let expected = format!("cannot read {closed}, whose owner has the id {owner}");
+            assert!(
+                !output.status.success() && said.contains(&expected),
+                "{said}"
+            );
+        }
+    });
 }
 
 /// Restores earlier states in a cluster that loses its leader. Then restores the last state in another cluster.

@@ -3,22 +3,31 @@
 //! A call to a network share can hang forever, and no timeout frees its thread. In the node's shared thread pool, each
 //! retry would block one more thread, until none is left for sign-ins and leases.
 
-use std::{fmt, sync::LazyLock};
+use std::{
+    fmt, fs,
+    io::{self, ErrorKind},
+    os::unix::fs::MetadataExt,
+    path::PathBuf,
+    sync::LazyLock,
+};
 
 use async_trait::async_trait;
 use futures_util::{
-    StreamExt,
-    future::poll_fn,
+    StreamExt, TryFutureExt, TryStreamExt,
+    future::{BoxFuture, poll_fn},
     stream::{self, BoxStream},
 };
 use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    CopyOptions,
+    Error::{Generic, PermissionDenied},
+    GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
-    local::LocalFileSystem, path::Path,
+    local::LocalFileSystem,
+    path::Path,
 };
 use tokio::runtime::{Builder, Runtime};
 
-use crate::limits;
+use crate::{Error, limits};
 
 /// Returns a runtime that is used only for its blocking threads. It has no threads while it is idle.
 pub(crate) fn threads() -> &'static Runtime {
@@ -52,18 +61,66 @@ fn stream_apart<T: 'static>(open: impl FnOnce() -> BoxStream<'static, T>) -> Box
 }
 
 #[derive(Debug)]
-pub(super) struct Directory(pub LocalFileSystem);
+pub(super) struct Directory {
+    store: LocalFileSystem,
+    root: PathBuf,
+}
+
+impl Directory {
+    /// Opens a directory that exists. It blocks.
+    pub(super) fn open(root: &std::path::Path) -> Result<Self, Error> {
+        // Fail early, because the object store would treat an unreadable directory as empty.
+        fs::read_dir(root).map_err(|error| name_closed_part(root).unwrap_or(error))?;
+        Ok(Self {
+            store: LocalFileSystem::new_with_prefix(root)?.with_fsync(true),
+            root: root.to_owned(),
+        })
+    }
+
+    /// Returns a function for the errors of a call that reads `path`. If a right is missing, it names the owner.
+    fn explain<T: 'static>(
+        &self,
+        path: Option<&Path>,
+    ) -> impl Fn(object_store::Error) -> BoxFuture<'static, Result<T>> + use<T> {
+        let path = path.map(Path::to_string).unwrap_or_default();
+        let file = self.root.join(&path);
+        move |error| {
+            let (path, file) = (path.clone(), file.clone());
+            Box::pin(async move {
+                if let Generic { .. } = error
+                    && let Some(closed) =
+                        threads().spawn_blocking(|| name_closed_part(file)).await?
+                {
+                    let source = closed.into();
+                    return Err(PermissionDenied { path, source });
+                }
+                Err(error)
+            })
+        }
+    }
+}
+
+/// Returns an error that names the part of `path` that this process cannot read, and its owner. It blocks.
+fn name_closed_part(path: impl AsRef<std::path::Path>) -> Option<io::Error> {
+    // Nothing below a closed directory has metadata. So only the last part that has some can be closed.
+    let mut parts = path.as_ref().ancestors();
+    let (part, metadata) = parts.find_map(|part| Some((part, fs::metadata(part).ok()?)))?;
+    let kind = fs::File::open(part).err()?.kind();
+    let (part, owner) = (part.display(), metadata.uid());
+    let text = format!("this user cannot read {part}, whose owner has the id {owner}");
+    (kind == ErrorKind::PermissionDenied).then(|| io::Error::new(kind, text))
+}
 
 impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.store.fmt(f)
     }
 }
 
 #[async_trait]
 impl ObjectStore for Directory {
     async fn put_opts(&self, path: &Path, data: PutPayload, opts: PutOptions) -> Result<PutResult> {
-        apart(self.0.put_opts(path, data, opts)).await
+        apart(self.store.put_opts(path, data, opts)).await
     }
 
     async fn put_multipart_opts(
@@ -72,7 +129,7 @@ impl ObjectStore for Directory {
         opts: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         // `object_store` creates this file on the thread that polls the call.
-        let (store, path) = (self.0.clone(), path.clone());
+        let (store, path) = (self.store.clone(), path.clone());
         let begin = move || {
             threads()
                 .handle()
@@ -83,18 +140,19 @@ impl ObjectStore for Directory {
     }
 
     async fn get_opts(&self, path: &Path, opts: GetOptions) -> Result<GetResult> {
-        apart(self.0.get_opts(path, opts)).await
+        let found = apart(self.store.get_opts(path, opts));
+        found.or_else(self.explain(Some(path))).await
     }
 
     fn delete_stream(
         &self,
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
-        stream_apart(|| self.0.delete_stream(paths))
+        stream_apart(|| self.store.delete_stream(paths))
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream_apart(|| self.0.list(prefix))
+        stream_apart(|| self.store.list(prefix))
     }
 
     fn list_with_offset(
@@ -102,19 +160,21 @@ impl ObjectStore for Directory {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream_apart(|| self.0.list_with_offset(prefix, offset))
+        let listing = stream_apart(|| self.store.list_with_offset(prefix, offset));
+        listing.or_else(self.explain(prefix)).boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        apart(self.0.list_with_delimiter(prefix)).await
+        let listing = apart(self.store.list_with_delimiter(prefix));
+        listing.or_else(self.explain(prefix)).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, opts: CopyOptions) -> Result<()> {
-        apart(self.0.copy_opts(from, to, opts)).await
+        apart(self.store.copy_opts(from, to, opts)).await
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, opts: RenameOptions) -> Result<()> {
-        apart(self.0.rename_opts(from, to, opts)).await
+        apart(self.store.rename_opts(from, to, opts)).await
     }
 }
 
