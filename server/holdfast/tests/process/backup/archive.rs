@@ -65,7 +65,7 @@ fn a_user_who_cannot_read_the_archive_learns_its_owner() {
                 })
             };
             let before = fs::metadata(&closed).unwrap();
-            fs::set_permissions(&closed, Permissions::from_mode(0)).unwrap();
+            fs::set_permissions(&closed, Permissions::from_mode(0o000)).unwrap();
             let output = command.output().await.unwrap();
             fs::set_permissions(&closed, before.permissions()).unwrap();
             let said = String::from_utf8_lossy(&output.stderr);
