@@ -1,6 +1,8 @@
 //! Checks that `cargo test` can reuse everything that `cargo build` has compiled.
 
-use std::{collections::BTreeSet, process::Command};
+use std::{collections::BTreeSet, fs, process::Command};
+
+use crate::tidy::root;
 
 /// Returns each crate that is reached through these kinds of dependencies, with its features.
 fn crates(edges: &str) -> BTreeSet<(String, String)> {
@@ -27,4 +29,13 @@ fn tests_enable_no_further_feature_of_a_shared_crate() {
         twice.is_empty(),
         "enable these features in server/holdfast/features/Cargo.toml: {twice:#?}"
     );
+}
+
+/// A library gets this setting only if the chosen program links it, and not if just a macro or a build script does. So
+/// each program would compile that library again, and all that depends on it.
+#[test]
+fn the_debug_profile_does_not_set_lto() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    assert_eq!(manifest["profile"]["dev"].get("lto"), None);
 }
