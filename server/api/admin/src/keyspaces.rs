@@ -143,6 +143,7 @@ impl Keyspaces for KeyspacesService {
             let (mut settings, roster) = (settings.clone(), registry.members.now());
             let all_serve = self.config.auth.serve_stale_rights;
             stale_rights::choose_for_new(&mut settings, &roster, all_serve)?;
+            placement_spec::check_feature(&settings, &roster)?;
             placement_spec::place(&request.name, &settings, &cluster, contents)
         };
         let mut created = registry.create(&request.name, place, deadline).await;
@@ -215,6 +216,7 @@ impl Keyspaces for KeyspacesService {
             let (before, roster) = (settings.clone(), self.registry.members.now());
             take(settings, &given, &request.fields).map_err(ChangeError::Refused)?;
             stale_rights::choose_for_altered(&before, settings, &request.fields, &roster)?;
+            placement_spec::check_feature(settings, &roster)?;
             placement_spec::check_altered(keyspace, &request.fields, &cluster, contents)
         };
         let altered = self.registry.alter(&request.name, alter, deadline).await;

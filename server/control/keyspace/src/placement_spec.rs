@@ -182,9 +182,8 @@ fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
 }
 
 /// Refuses the setting `zones` until its cluster feature is enabled, because a member of an older version ignores it.
-fn check_feature(settings: &KeyspaceSettings, contents: &Contents) -> Result<(), ChangeError> {
-    let is_enabled = |(roster, _): &(Roster, i64)| roster.has_feature(KEYSPACE_ZONES);
-    if settings.zones.is_empty() || contents.roster.as_ref().is_some_and(is_enabled) {
+pub fn check_feature(settings: &KeyspaceSettings, roster: &Roster) -> Result<(), ChangeError> {
+    if settings.zones.is_empty() || roster.has_feature(KEYSPACE_ZONES) {
         return Ok(());
     }
     Err(ChangeError::Refused(format!(
@@ -199,7 +198,6 @@ pub fn place(
     cluster: &Cluster,
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
-    check_feature(settings, contents)?;
     // The survival goal is stored as a setting below, so treat it as explicit.
     let spec = PlacementSpec {
         is_goal_stated: true,
@@ -307,7 +305,6 @@ pub fn check_altered(
     }
     let settings = keyspace.settings.clone().unwrap_or_default();
     let spec = of(&keyspace.name, &settings, cluster);
-    check_feature(&settings, contents)?;
     let load = load(contents, cluster);
     let choice = holdfast_placement::choose_voters(keyspace.group_id, &spec, None, cluster, &load);
     match choice {

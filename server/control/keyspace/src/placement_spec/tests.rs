@@ -195,3 +195,20 @@ fn a_long_outage_refuses_no_setting_that_the_members_can_satisfy() {
     assert!(alter("bytes_max").is_ok());
     assert!(alter("home").is_err(), "two zones are left");
 }
+
+#[test]
+fn zones_need_their_feature_but_no_record_of_the_roster() {
+    let settings = KeyspaceSettings {
+        zones: ["a", "b", "c"].map(Into::into).into(),
+        ..Default::default()
+    };
+    let mut roster = Roster::default();
+    assert!(check_feature(&settings, &roster).is_err());
+    roster.features.push(KEYSPACE_ZONES.to_owned());
+    assert!(check_feature(&settings, &roster).is_ok());
+
+    // A new cluster serves before it has recorded its roster.
+    let four = cluster(&["a", "b", "c", "d"]);
+    let placed = place("orders", &settings, &four, &Contents::default()).unwrap();
+    assert_eq!(placed.voters, [1, 2, 3]);
+}

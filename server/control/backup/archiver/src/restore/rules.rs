@@ -123,7 +123,9 @@ pub(super) fn place(
     placement_spec::check(&settings).map_err(invalid)?;
     // A cluster that can restore and has no roster record yet is new, so it has all features.
     if let Some(roster) = contents.recorded_roster() {
-        stale_rights::check_feature(&settings, roster).map_err(|why| refused(why.to_string()))?;
+        placement_spec::check_feature(&settings, roster)
+            .and_then(|()| stale_rights::check_feature(&settings, roster))
+            .map_err(|why| refused(why.to_string()))?;
     }
     let may_vote = Vec::from_iter(
         cluster
