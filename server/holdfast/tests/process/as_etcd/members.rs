@@ -149,6 +149,9 @@ mod slow {
             let workdir = Workdir::new();
             let (dir, all) = (workdir.path(), ["a", "b"].map(Machine::new));
             let (founder, learner) = (found(&all[..1], dir).await, &all[1]);
+            // Pause the autopilot, so that the learner gets no replica.
+            let client = all[0].client().await;
+            client.pause_autopilot(PATIENCE).await.unwrap();
             let process = learner.start(dir, &add(&all[0], learner, true).await);
             until_logged(learner, dir, "ready to serve").await;
             let refused = maintenance(learner).alarm(AlarmRequest::default()).await;

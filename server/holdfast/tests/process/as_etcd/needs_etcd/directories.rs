@@ -273,23 +273,16 @@ mod clusters {
             let url = &all[0].client_url;
             let etcd = all[0].start_real(dir, "");
             all[0].put("key").await;
-            all[0]
-                .client()
-                .await
-                .put("large", vec![0; 200_000])
-                .await
-                .unwrap();
+            all[0].put("other").await;
             tool(
                 dir,
                 &format!("etcdctl --endpoints {url} snapshot save saved.db"),
             );
             drop(etcd);
             fs::create_dir_all(all[1].path(dir, "member")).unwrap();
-            let restore = |flags| {
-                all.each_ref().map(|it| {
-                    it.restore(dir, "saved.db", &all);
-                    it.start(dir, flags)
-                })
+            let restore = |machine: &Machine| {
+                machine.restore(dir, "saved.db", &all);
+                machine.start(dir, "")
             };
             let keys_when_forced = async || {
                 let _alone = all[0].start(dir, "--force-new-cluster");
@@ -298,15 +291,17 @@ mod clusters {
                 until_ok("the member serves alone", read).await.count
             };
 
-            let running = restore("--max-request-bytes 100000");
-            let failures = all
-                .iter()
-                .map(|it| Box::pin(it.until_logged(dir, "the backup is not restored")));
-            futures_util::future::select_all(failures).await;
-            drop(running);
+            // The load needs both members. One dies while the other has only just passed the point of no return.
+            let lost = restore(&all[1]);
+            all[1].until_logged(dir, "waits for etcd's other").await;
+            let survivor = restore(&all[0]);
+            all[0].until_logged(dir, "is set aside").await;
+            drop(lost);
+            all[0].until_logged(dir, "state opened").await;
+            drop(survivor);
             assert_eq!(keys_when_forced().await, 2);
 
-            let running = restore("");
+            let running = all.each_ref().map(restore);
             all[0].put("later").await;
             drop(running);
             assert_eq!(keys_when_forced().await, 3);
