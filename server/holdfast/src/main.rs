@@ -279,6 +279,7 @@ fn run<T>(
     }
     holdfast_host::ticks::set_origin();
     let runtime = runtime.enable_all().build()?;
+    runtime.spawn(allocator::purge_regularly());
     let outcome = runtime.block_on(future);
     // All important work was awaited. Dropping the runtime would wait for tasks that are blocked on a disk.
     runtime.shutdown_background();
