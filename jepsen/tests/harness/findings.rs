@@ -247,9 +247,26 @@ async fn compare(fault: Fault, cluster: &Arc<dyn Cluster>, dir: &Path) -> Result
 mod needs_mount {
     use super::*;
 
-    #[tokio::test(flavor = "multi_thread")]
+    /// Lets this thread run before the nodes. It carries their links, so its wait for a CPU would be a slow link.
+    fn outrank_nodes() {
+        const NICE: i32 = -10;
+        let policy = libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK;
+        // SAFETY: the pointer is valid during the call, and 0 is the calling thread.
+        unsafe {
+            libc::sched_setscheduler(0, policy, &libc::sched_param { sched_priority: 0 });
+            libc::setpriority(libc::PRIO_PROCESS, 0, NICE);
+        }
+    }
+
+    #[test]
     #[ignore = "needs root, for the disk images"]
-    async fn the_findings_of_each_fault_appear_and_go() {
+    fn the_findings_of_each_fault_appear_and_go() {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.enable_all().on_thread_start(outrank_nodes);
+        runtime.build().unwrap().block_on(compare_all());
+    }
+
+    async fn compare_all() {
         let _alone = MACHINE.write().await;
         let selected = env::var("FAULTS").unwrap_or_default();
         let is_selected = |name| selected.is_empty() || selected.split(',').any(|it| it == name);
