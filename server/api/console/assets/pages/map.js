@@ -105,9 +105,10 @@ class ClusterMap {
     // The map itself shows the nodes and zones that are down.
     const others = findings.filter((it) => !(it.label in words) && !["NodeDown", "ZoneLost"].includes(it.kind));
     sentences.push(...others.slice(0, FINDINGS_SHOWN).map((it) => `${describe(it)}.`));
-    if (!sentences.length)
-      sentences.push(`${all} with a leader${findings.length ? "" : ", and every voter is current"}.`);
-    const tone = findings.length ? toneOf(findings[0]) : "good";
+    // The loss of a node is known before its findings arrive.
+    const isGood = !findings.length && up === nodes.length;
+    if (!sentences.length) sentences.push(`${all} with a leader${isGood ? ", and every voter is current" : ""}.`);
+    const tone = isGood ? "good" : toneOf(findings[0] ?? {});
     const text = sentences.join(" ");
     return notice(
       tone,
