@@ -74,6 +74,10 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     if let Some(source) = status.source() {
         return judge_transport(status, source);
     }
+    // A node can end a stream within a message. tonic then hides the node's status behind an error of its own.
+    if status.code() == Code::Internal && status.message() == "Unexpected EOF decoding stream." {
+        return judge(&Status::unavailable("the stream ended within a message"));
+    }
     let code = status.code();
     let explained = explained(status);
     let text = explained.as_deref().unwrap_or(status.message());
@@ -208,7 +212,7 @@ pub(crate) fn judge_relayed(status: &Status) -> Verdict {
         return verdict;
     }
     // The node may still serve other keyspaces, so this error does not prove that it is down.
-    if status.code() == Code::Unavailable {
+    if verdict.code == Code::Unavailable {
         return Verdict {
             fault: Fault::Unclear,
             ..verdict

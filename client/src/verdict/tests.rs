@@ -1,5 +1,7 @@
 use std::time::Duration;
 
+use tonic::codec::{DecodeBuf, Decoder, Streaming};
+
 use super::*;
 
 fn verdict(code: Code, message: &str) -> Verdict {
@@ -230,5 +232,32 @@ fn a_timeout_mentions_an_unknown_effect_once() {
         let timeout = std::time::Duration::from_secs(1);
         let text = crate::Error::deadline(timeout, Some(last), Effect::Unknown, 2).to_string();
         assert_eq!(text.matches("effect unknown").count(), 1, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_stream_that_ends_within_a_message_is_opened_again() {
+    struct Unused;
+    impl Decoder for Unused {
+        type Item = ();
+        type Error = Status;
+
+        fn decode(&mut self, _: &mut DecodeBuf<'_>) -> Result<Option<()>, Status> {
+            unreachable!("no message is complete")
+        }
+    }
+
+    let four_of_nine_bytes = "\0\0\0\0\x09half".to_owned();
+    let mut stream = Streaming::new_response(
+        Unused,
+        four_of_nine_bytes,
+        tonic::codegen::http::StatusCode::OK,
+        None,
+        None,
+    );
+    let status = stream.message().await.unwrap_err();
+    for verdict in [judge(&status), judge_relayed(&status)] {
+        assert!(verdict.again, "{status}");
+        assert_eq!(verdict.effect, Effect::Unknown);
     }
 }

@@ -57,7 +57,9 @@ async fn stalled_watchers_give_way(
     assert_eq!(reader.next().await.events.len(), KEYS);
     node.until_line(0, &["watch streams were ended"]).await;
     let ended = stalled[0].try_next().await.map(drop).unwrap_err();
-    assert_eq!(ended.code(), Code::Unavailable, "{ended}");
+    // The node has sent a part of the response. gRPC's libraries report that, instead of the node's `Unavailable`.
+    assert_eq!(ended.code(), Code::Internal, "{ended}");
+    assert!(ended.message().contains("Unexpected EOF"), "{ended}");
     let mut resumed = Stream::open(node, metadata).await;
     resumed.create(distinct(0)).await;
     assert_eq!(resumed.next().await.events.len(), KEYS);
