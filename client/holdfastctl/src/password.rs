@@ -12,7 +12,7 @@ use std::{
 
 use crate::exit::Failure;
 
-/// Shows the prompt, and reads one line. Ctrl-C ends the process.
+/// Shows the prompt, and reads one line. Ctrl-C ends the process, and the script that has called it.
 pub fn ask(prompt: &str) -> Result<String, Failure> {
     let line = read_hidden_line(prompt).map_err(|error| {
         Failure::usage(format!(
@@ -28,10 +28,11 @@ fn read_hidden_line(prompt: &str) -> io::Result<String> {
     let usual = modes_of(&terminal)?;
     let interrupt = usual.c_cc[libc::VINTR];
     let mut hidden = usual;
-    // A signal would end the process with the echo still off. So Ctrl-C only ends the line.
+    // A signal would end the process with the echo still off. So Ctrl-C and Ctrl-Z only end the line.
     hidden.c_lflag = usual.c_lflag & !(libc::ECHO | libc::ECHONL | libc::ISIG) | libc::ICANON;
     hidden.c_iflag |= libc::ICRNL;
     hidden.c_cc[libc::VEOL] = interrupt;
+    hidden.c_cc[libc::VEOL2] = usual.c_cc[libc::VSUSP];
     set_modes(&terminal, &hidden)?;
     // In this mode, one read returns one line.
     let line = write!(terminal, "{prompt}")
@@ -40,8 +41,8 @@ fn read_hidden_line(prompt: &str) -> io::Result<String> {
     writeln!(terminal)?;
     let line = line?;
     if line.last() == Some(&interrupt) {
-        // SAFETY: `raise` takes no pointer.
-        unsafe { libc::raise(libc::SIGINT) };
+        // SAFETY: `kill` takes no pointer. 0 is this process group, which the terminal would have signalled.
+        unsafe { libc::kill(0, libc::SIGINT) };
     }
     String::from_utf8(line).map_err(|_| io::Error::other("the input is not UTF-8"))
 }
@@ -56,9 +57,10 @@ fn modes_of(terminal: &File) -> io::Result<libc::termios> {
     Ok(unsafe { modes.assume_init() })
 }
 
+/// Also drops unread input. The rest of a paste must reach neither the next prompt nor the shell.
 fn set_modes(terminal: &File, modes: &libc::termios) -> io::Result<()> {
     // SAFETY: the descriptor is open, and the pointer is valid for a `termios`.
-    if unsafe { libc::tcsetattr(terminal.as_raw_fd(), libc::TCSANOW, modes) } != 0 {
+    if unsafe { libc::tcsetattr(terminal.as_raw_fd(), libc::TCSAFLUSH, modes) } != 0 {
         return Err(io::Error::last_os_error());
     }
     Ok(())

@@ -13,7 +13,7 @@ use std::{
 
 use crate::cluster::Cluster;
 
-/// A run of `holdfastctl` that has a terminal of its own.
+/// A shell script that has a terminal of its own.
 struct Terminal {
     keyboard: File,
     program: Child,
@@ -21,7 +21,8 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn run(endpoint: &str, line: &str) -> Self {
+    /// Starts the script, in which `$0` is `holdfastctl`.
+    fn run(endpoint: &str, script: &str) -> Self {
         let (mut ours, mut theirs) = (0, 0);
         // SAFETY: both pointers are valid, and nothing else owns the new descriptors.
         let (keyboard, input) = unsafe {
@@ -31,8 +32,9 @@ impl Terminal {
             );
             (File::from_raw_fd(ours), File::from_raw_fd(theirs))
         };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));
-        command.args(line.split(' ')).stdin(input);
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", script, env!("CARGO_BIN_EXE_holdfastctl")]);
+        command.stdin(input);
         command.env_clear().env("HOLDFAST_ENDPOINTS", endpoint);
         // SAFETY: these calls are async-signal-safe.
         unsafe {
@@ -74,8 +76,8 @@ impl Terminal {
 #[test]
 fn a_password_is_hidden_and_stored_as_it_was_pasted() {
     let cluster = Cluster::start(&["a"]);
-    let mut terminal = Terminal::run(&cluster.endpoint(1), "user add root");
-    terminal.answer("Password of root: ", " hid\tden\r");
+    let mut terminal = Terminal::run(&cluster.endpoint(1), r#""$0" user add root"#);
+    terminal.answer("Password of root: ", " hid\tden\r\n");
     terminal.answer("Type it again: ", " hid\tdem\x7fn\r");
     assert!(terminal.program.wait().unwrap().success());
     assert!(!terminal.screen.contains("hid"), "{}", terminal.screen);
@@ -86,13 +88,14 @@ fn a_password_is_hidden_and_stored_as_it_was_pasted() {
 }
 
 #[test]
-fn ctrl_c_and_ctrl_d_end_the_prompt_and_leave_the_echo_on() {
+fn ctrl_c_d_and_z_end_the_prompt_and_leave_the_echo_on() {
     let nowhere = holdfast_testing::ports::free_address().to_string();
     for (keys, signal, code) in [
         ("ab\x03", Some(libc::SIGINT), None),
         ("\x04", None, Some(2)),
+        ("ab\x1a", None, Some(2)),
     ] {
-        let mut terminal = Terminal::run(&nowhere, "--user root get k");
+        let mut terminal = Terminal::run(&nowhere, r#""$0" --user root get k; exit $?"#);
         terminal.answer("Password of root: ", keys);
         let status = terminal.program.wait().unwrap();
         assert_eq!((status.signal(), status.code()), (signal, code));
