@@ -54,7 +54,9 @@ fn a_user_who_cannot_read_the_archive_learns_its_owner() {
 
         let archive = folder.archive();
         let line = format!("restore --list --from {}", archive.display());
-        for closed in [archive.clone(), archive.join("default")] {
+        let folders = [archive.clone(), archive.join("default")];
+        // With the second mode, the user can list the names in a folder, but cannot use them.
+        for (closed, mode) in folders.iter().flat_map(|it| [(it, 0o000), (it, 0o444)]) {
             let mut command = command_of(&cluster, &line);
             // SAFETY: `prctl` is async-signal-safe. It fails for a user other than root, who has no such rights.
             unsafe {
@@ -64,10 +66,10 @@ fn a_user_who_cannot_read_the_archive_learns_its_owner() {
                     Ok(())
                 })
             };
-            let before = fs::metadata(&closed).unwrap();
-            fs::set_permissions(&closed, Permissions::from_mode(0o000)).unwrap();
+            let before = fs::metadata(closed).unwrap();
+            fs::set_permissions(closed, Permissions::from_mode(mode)).unwrap();
             let output = command.output().await.unwrap();
-            fs::set_permissions(&closed, before.permissions()).unwrap();
+            fs::set_permissions(closed, before.permissions()).unwrap();
             let said = String::from_utf8_lossy(&output.stderr);
             let (closed, owner) = (closed.display(), before.uid());
             let expected = format!("cannot read {closed}, whose owner has the id {owner}");

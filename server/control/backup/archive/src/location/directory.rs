@@ -70,7 +70,10 @@ impl Directory {
     /// Opens a directory that exists. It blocks.
     pub(super) fn open(root: &std::path::Path) -> Result<Self, Error> {
         // Fail early, because the object store would treat an unreadable directory as empty.
-        fs::read_dir(root).map_err(|error| name_closed_part(root).unwrap_or(error))?;
+        fs::read_dir(root.join(".")).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => name_closed_part(root).unwrap_or(error),
+            _ => error,
+        })?;
         Ok(Self {
             store: LocalFileSystem::new_with_prefix(root)?.with_fsync(true),
             root: root.to_owned(),
@@ -82,21 +85,29 @@ impl Directory {
         &self,
         path: Option<&Path>,
     ) -> impl Fn(object_store::Error) -> BoxFuture<'static, Result<T>> + use<T> {
-        let path = path.map(Path::to_string).unwrap_or_default();
-        let file = self.root.join(&path);
+        let (root, path) = (self.root.clone(), path.cloned());
         move |error| {
-            let (path, file) = (path.clone(), file.clone());
+            let (root, path) = (root.clone(), path.clone());
             Box::pin(async move {
-                if let Generic { .. } = error
-                    && let Some(closed) =
-                        threads().spawn_blocking(|| name_closed_part(file)).await?
-                {
-                    let source = closed.into();
-                    return Err(PermissionDenied { path, source });
+                if let Generic { .. } = error {
+                    refuse_if_closed(&root, path.as_ref()).await?;
                 }
                 Err(error)
             })
         }
+    }
+}
+
+/// Fails if this process lacks the right to read `path` below `root`.
+async fn refuse_if_closed(root: &std::path::Path, path: Option<&Path>) -> Result<()> {
+    let path = path.map(Path::to_string).unwrap_or_default();
+    let file = root.join(&path);
+    match threads().spawn_blocking(|| name_closed_part(file)).await? {
+        Some(closed) => Err(PermissionDenied {
+            path,
+            source: closed.into(),
+        }),
+        None => Ok(()),
     }
 }
 
@@ -105,7 +116,13 @@ fn name_closed_part(path: impl AsRef<std::path::Path>) -> Option<io::Error> {
     // Nothing below a closed directory has metadata. So only the last part that has some can be closed.
     let mut parts = path.as_ref().ancestors();
     let (part, metadata) = parts.find_map(|part| Some((part, fs::metadata(part).ok()?)))?;
-    let kind = fs::File::open(part).err()?.kind();
+    // Only the way through `.` also needs the right to use the names in a directory.
+    let opened = if metadata.is_dir() {
+        fs::File::open(part.join("."))
+    } else {
+        fs::File::open(part)
+    };
+    let kind = opened.err()?.kind();
     let (part, owner) = (part.display(), metadata.uid());
     let text = format!("this user cannot read {part}, whose owner has the id {owner}");
     (kind == ErrorKind::PermissionDenied).then(|| io::Error::new(kind, text))
@@ -165,8 +182,9 @@ impl ObjectStore for Directory {
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        let listing = apart(self.store.list_with_delimiter(prefix));
-        listing.or_else(self.explain(prefix)).await
+        // The library would leave out each entry that it cannot look at.
+        refuse_if_closed(&self.root, prefix).await?;
+        apart(self.store.list_with_delimiter(prefix)).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, opts: CopyOptions) -> Result<()> {
