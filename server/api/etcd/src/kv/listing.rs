@@ -11,7 +11,7 @@
 //! - All chunks are read at one revision.
 //! - A chunk is read only when the connection can accept it. A slow client holds no thread and no view of the store.
 //! - The revision is pinned for [`limits::LISTING_PIN_MAX`]. After that, or after a snapshot has replaced the state, a
-//!   compaction past the revision ends the response with etcd's error.
+//!   compaction past the revision ends the response with etcd's error. Within a message, clients report `Internal`.
 //! - Any order but ascending keys needs the whole range at once. `large_reads.rs` bounds that memory.
 
 use std::{
