@@ -79,7 +79,7 @@ pub struct DiskSpace {
     /// The estimated bytes that may still be written before the reserve is reached. Each check of the disk resets it.
     slack: AtomicI64,
     short: watch::Sender<bool>,
-    /// The peers that reported a shortage of space in their last response to a leader on this node.
+    /// The peers that reported a shortage of space in their last response to a present leader on this node.
     short_peers: Mutex<BTreeSet<u64>>,
     any_short_peer: AtomicBool,
 }

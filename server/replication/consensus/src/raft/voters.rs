@@ -6,7 +6,7 @@ use holdfast_detector::Voters;
 use openraft::{RaftState, async_runtime::WatchReceiver};
 
 use super::{
-    RaftGroup,
+    NodeId, RaftGroup,
     type_config::{Membership, StoredMembership, TypeConfig},
 };
 
@@ -36,6 +36,14 @@ impl RaftGroup {
         voters_of(metrics.borrow_watched().membership_config.membership())
     }
 
+    /// Returns whether `node` is a voter or a learner in the current membership.
+    pub(crate) fn has_member(&self, node: NodeId) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        membership.get_node(&node).is_some()
+    }
+
     /// Returns whether this node is a voter, or its demotion is not committed yet. Until then it may be the only node with
     /// the last entries, so the others may need it as their leader (Raft thesis, section 4.2.2).
     pub(crate) fn may_campaign(&self) -> bool {
@@ -53,7 +61,6 @@ impl RaftGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::NodeId;
 
     fn is_quorum(old: [NodeId; 3], new: [NodeId; 3], nodes: &[NodeId]) -> bool {
         let membership = Membership::new_with_defaults(vec![old.into(), new.into()], []);

@@ -58,6 +58,20 @@ fn measure(groups: &[Arc<Group>]) -> peer::Condition {
     }
 }
 
+/// Forgets that a peer is short of disk space, once this node leads none of its groups. Only a leader is sure to
+/// learn that the shortage has ended.
+fn forget_shortages_of_former_followers(all_groups: &[Arc<Group>]) {
+    let Some(disk_space) = all_groups.first().map(|it| it.raft().disk_space()) else {
+        return;
+    };
+    for peer in disk_space.short_peers() {
+        let leads_peer = |group: &Arc<Group>| group.is_led_here() && group.raft().has_member(peer);
+        if !all_groups.iter().any(leads_peer) {
+            disk_space.peer_is_short(peer, false);
+        }
+    }
+}
+
 /// The health reports (conditions) that this node and one peer have sent to each other.
 #[derive(Default)]
 pub(super) struct Exchange {
@@ -115,8 +129,9 @@ impl Failover {
     }
 
     /// Gives the groups the current health reports of all nodes. Sends this node's report to the peers if that is due.
-    pub(super) fn share_conditions(self: &Arc<Self>, groups: &[Arc<Group>]) {
-        self.share(measure(groups), groups);
+    pub(super) fn share_conditions(self: &Arc<Self>, all_groups: &[Arc<Group>]) {
+        forget_shortages_of_former_followers(all_groups);
+        self.share(measure(all_groups), all_groups);
     }
 
     /// Gives the groups the health reports that came with the answers to a poll of these groups.

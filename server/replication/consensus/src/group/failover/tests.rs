@@ -427,6 +427,29 @@ async fn a_leader_with_a_full_disk_hands_over_to_a_voter_that_is_no_arbiter() {
     scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
 
+/// Otherwise, a later leader on this node could refuse writes for a disk that has long had space again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peers_full_disk_counts_only_while_this_node_leads_that_peer() {
+    let world = World::leading().await;
+    // An answer would report free space.
+    world.others.deaf.store(true, Ordering::Relaxed);
+    world.others.drop_entries.store(true, Ordering::Relaxed);
+    let disk_space = world.group.raft().disk_space();
+    let no_member = 4;
+    scripted::until("report that stays", || {
+        disk_space.peer_is_short(THIRD, true);
+        disk_space.peer_is_short(no_member, true);
+        world.failover.check(&Event::Tick);
+        disk_space.short_peers() == [THIRD].into()
+    })
+    .await;
+
+    world.hear(LEADER, world.term() + 1).await;
+    disk_space.peer_is_short(THIRD, true);
+    world.failover.check(&Event::Tick);
+    assert!(disk_space.short_peers().is_empty());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_peer_tells_of_its_weaknesses_lowers_its_fitness() {
     let world = World::leading().await;
