@@ -170,24 +170,30 @@ impl KvService {
             staleness,
             ..Beside::default()
         };
-        let held = self.reads.nothing(owner(&group, &request));
+        let mut held = self.reads.nothing(owner(&group, &request));
         let request = request.into_inner();
         let term = group.leadership().borrow().term;
         planted!(SerializableGoesBack => if shape.is_serializable() {
             let (revisions, view) = self::planted::kept_by_this_thread(&group);
             let stale = |reading: &Reading| read(&reading.of(&view), revisions, &request);
-            let (answer, _) = LargeReads::run_here(held, stale).await?;
-            return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
+            let answer;
+            (answer, held) = LargeReads::run_here(held, stale).await?;
+            if let Some(answer) = answer {
+                return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
+            }
         });
         if shape.is_small() {
             let work = |reading: &Reading| read_small(&group, reading, &request, &read);
-            let (answer, held) = LargeReads::run_here(held, work).await?;
-            group
-                .quota()
-                .pay_for_read(Duration::ZERO, held.bytes(), &mut Duration::default())
-                .await;
-            beside.held = Some(held);
-            return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
+            let answer;
+            (answer, held) = LargeReads::run_here(held, work).await?;
+            if let Some(answer) = answer {
+                group
+                    .quota()
+                    .pay_for_read(Duration::ZERO, held.bytes(), &mut Duration::default())
+                    .await;
+                beside.held = Some(held);
+                return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
+            }
         }
         let payer = group.clone();
         let done = self.reads.run_holding(held, move |reading| {

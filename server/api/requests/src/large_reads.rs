@@ -11,6 +11,7 @@
 //!
 //! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
 //! - All responses together hold at most [`MemoryBudgets::read_answers`], and one more response (`memory.rs`).
+//! - A read on its task loads no large value from the engine, so it does not delay the other tasks.
 //! - A small response never waits for memory. A read that waits holds no thread, concurrency slot, value or view of the
 //!   store.
 //! - A small read does not wait for a slot among the large reads. A request does not show how large its range is. So
@@ -158,17 +159,18 @@ impl LargeReads {
         self.memory.bytes_max / limits::RANGE_WHOLE_FRACTION
     }
 
-    /// Runs a read of a few records on this task. It calls `work` again after each wait for memory.
+    /// Runs a read of a few records on this task. It calls `work` again after each wait for memory. Returns `None` if
+    /// the read needs a large value, and so must run on a thread.
     pub async fn run_here<T>(
         mut held: Held,
         work: impl Fn(&Reading) -> T,
-    ) -> Result<(T, Held), Status> {
+    ) -> Result<(Option<T>, Held), Status> {
         loop {
             let bytes;
             (bytes, held) = match Reading::new(held, None, None).attempt(&work) {
-                (Ok(answer), held) => return Ok((answer, held)),
+                (Ok(answer), held) => return Ok((Some(answer), held)),
                 (Err(Lack::Memory(bytes)), held) => (bytes, held),
-                (Err(Lack::Permit), _) => unreachable!("only a trial lacks a permit"),
+                (Err(Lack::Permit), held) => return Ok((None, held)),
             };
             // Boxed, so that the future of a small read stays small.
             Box::pin(held.wait_for(bytes)).await?;
@@ -263,8 +265,8 @@ impl Drop for Caller {
 pub struct Reading {
     /// Set when the read is cancelled. `None` for a read that runs on the request's own task.
     given_up: Option<Arc<AtomicBool>>,
-    /// For a read that is tried as a small one: the records that it may still scan, or 0 once it has proved too large.
-    /// `None` for other reads.
+    /// For a read that is tried as a small one: the records that it may still scan. 0 once a read has proved too large
+    /// for the place where it runs. Otherwise `None`.
     trial_records: Cell<Option<usize>>,
     /// Records scanned since the last check for cancellation.
     walked: Cell<usize>,
@@ -362,6 +364,15 @@ impl Reading {
 
     fn is_small(&self) -> bool {
         self.given_up.is_none()
+    }
+
+    /// Fails if a value of `bytes` would take too long to load on the request's task.
+    fn load(&self, bytes: usize) -> Result<(), WalkError> {
+        if self.is_small() && bytes > limits::SMALL_READ_VALUE_BYTES_MAX {
+            self.trial_records.set(Some(0));
+            return Err(WalkError::NotSmall);
+        }
+        Ok(())
     }
 
     /// Reserves memory for one more record of `bytes` in the response.

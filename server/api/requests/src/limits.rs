@@ -72,6 +72,9 @@ pub const READ_TRIAL_RECORDS_MAX: usize = 16 * 1024;
 pub const WALK_RECORDS_MAX: usize = 256;
 /// Keys in a read that runs directly on the request's task. A read of more keys is handled as a large read.
 pub const SMALL_READ_KEYS_MAX: usize = 8;
+/// Bytes of a version that a read may load from the engine on the request's task. Loading a megabyte can take
+/// milliseconds, in which the thread serves no other call. At the bound: the read starts again as a large read.
+pub const SMALL_READ_VALUE_BYTES_MAX: usize = 128 * KIB as usize;
 /// Bytes of each response that do not count against the memory budget for reads, so that small responses never wait.
 pub const READ_FREE_BYTES_MAX: usize = 2 * holdfast_mvcc::SHORT_ANSWER_BYTES_MAX;
 /// The size limit of a medium response. Such a response may use a larger part of the memory budget than larger ones.

@@ -173,13 +173,10 @@ pub fn altered<R: Reader>(
     user_key: &[u8],
     value: Bytes,
 ) -> Result<Option<Write>, StateError<R::Error>> {
-    let newest = reader.version_at(&key::prefix(user_key), i64::MAX);
-    let Some((version_key, stored)) = newest.map_err(StateError::Read)? else {
-        return Ok(None);
-    };
-    let (_, revision) = key::split_version(&version_key)?;
-    let version = record::decode(&version_key, revision, &stored)?;
+    let prefix = key::prefix(user_key);
+    let version = live::get(reader, &prefix, i64::MAX)?;
     Ok(version.map(|version| {
+        let version_key = key::version(prefix, version.revision);
         let (stored, _) = record::Version { value, ..version }.encode_in(&mut BytesMut::new());
         Write::put(version_key, stored)
     }))

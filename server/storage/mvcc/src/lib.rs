@@ -98,7 +98,9 @@ pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
 pub use past_revisions::{Change, PastRevisions};
 pub use range::{Listing, range};
 pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
-pub use record::{Counters, Newest, head, is_deletion_event, version_written, whole_bytes};
+pub use record::{
+    Counters, Newest, head, is_deletion_event, is_head, version_written, whole_bytes,
+};
 pub use retained::{retained_bytes, snapshot_versions, snapshot_versions_after, unversioned};
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
 pub use sieve::{Floor, Sieve, Verdict};

@@ -9,7 +9,7 @@
 //!   skip  ▲   skip   skip         ▲     ▲            → a@7, b@3, c@4
 //! ```
 //!
-//! For a large version, the scan reads only its metadata (head). A caller that needs a value asks for it.
+//! For a large version, only its metadata (head) is read. A caller that needs a value asks for it.
 //!
 //! A transaction reads its own writes through [`Pending`], merged by key. Long runs of deleted keys are
 //! skipped if the reader caches them ([`Reader::gaps`]).
@@ -107,15 +107,7 @@ impl Live<'_> {
                 revision,
                 record,
                 ..
-            } => {
-                let whole = if record::is_head(record) {
-                    reader.whole(key, record).map_err(StateError::Read)?
-                } else {
-                    Some(record.clone())
-                };
-                let version = whole.map(|whole| record::decode(key, revision, &whole));
-                Ok(version.transpose()?.flatten().map(|it| it.value))
-            }
+            } => Ok(load(reader, key, revision, record)?.map(|it| it.value)),
             Live::Pending { version, .. } => Ok(Some(version.value.clone())),
         }
     }
@@ -124,12 +116,30 @@ impl Live<'_> {
 /// The result of a callback during a scan of keys: continue, stop, or fail.
 pub(crate) type Walk<E> = Result<ControlFlow<()>, StateError<E>>;
 
-/// Returns the version of one key at the revision `at`, or `None` if the key does not exist then.
-pub(crate) fn get<R: Reader>(
+/// Decodes a version, and reads its value if `record` is only its head. Returns `None` for a tombstone, and if a
+/// compaction has removed the version since the read began.
+fn load<R: Reader>(
+    reader: &R,
+    key: &[u8],
+    revision: Revision,
+    record: &Bytes,
+) -> Result<Option<Version>, StateError<R::Error>> {
+    if !record::is_head(record) {
+        return Ok(record::decode(key, revision, record)?);
+    }
+    let Some(whole) = reader.whole(key, record).map_err(StateError::Read)? else {
+        return Ok(None);
+    };
+    Ok(record::decode(key, revision, &whole)?)
+}
+
+/// Returns the record of one key's version at the revision `at`, or `None` if the key does not exist then. The record
+/// may be only a head.
+fn find<R: Reader>(
     reader: &R,
     prefix: &[u8],
     at: i64,
-) -> Result<Option<Version>, StateError<R::Error>> {
+) -> Result<Option<(Bytes, Bytes)>, StateError<R::Error>> {
     if let Some(newest) = reader.remembered(prefix)
         && newest.revision.main <= at
     {
@@ -140,14 +150,25 @@ pub(crate) fn get<R: Reader>(
         let record = reader.get(&key).map_err(StateError::Read)?;
         let record =
             record.ok_or_else(|| Corrupt::new(&key, "a version that was written is gone"))?;
-        return Ok(record::decode(&key, newest.revision, &record)?);
+        return Ok(Some((key, record)));
     }
-    let newest = reader.version_at(prefix, at);
-    let Some((key, value)) = newest.map_err(StateError::Read)? else {
+    match reader.version_at(prefix, at).map_err(StateError::Read)? {
+        Some((key, record)) if !record::is_tombstone(&key, &record)? => Ok(Some((key, record))),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the version of one key at the revision `at`, or `None` if the key does not exist then.
+pub(crate) fn get<R: Reader>(
+    reader: &R,
+    prefix: &[u8],
+    at: i64,
+) -> Result<Option<Version>, StateError<R::Error>> {
+    let Some((key, record)) = find(reader, prefix, at)? else {
         return Ok(None);
     };
     let (_, revision) = key::split_version(&key)?;
-    Ok(record::decode(&key, revision, &value)?)
+    load(reader, &key, revision, &record)
 }
 
 /// Returns the revision and the counters of a key at the revision `at`. It reads no large value.
@@ -181,14 +202,18 @@ pub(crate) fn walk<R: Reader>(
     mut each: impl FnMut(Live<'_>) -> Walk<R::Error>,
 ) -> Result<(), StateError<R::Error>> {
     if span.single {
-        let version = match pending.and_then(|pending| pending.get(&span.start)) {
-            Some(now) => now.clone(),
-            None => get(reader, &span.start, at)?,
-        };
-        if let Some(version) = &version {
-            let _ = each(Live::Pending {
-                prefix: &span.start,
-                version,
+        let prefix = &span.start;
+        if let Some(written) = pending.and_then(|pending| pending.get(prefix)) {
+            if let Some(version) = written {
+                let _ = each(Live::Pending { prefix, version })?;
+            }
+        } else if let Some((key, record)) = &find(reader, prefix, at)? {
+            let (length, revision) = key::split_version(key)?;
+            let _ = each(Live::Stored {
+                key,
+                length,
+                revision,
+                record,
             })?;
         }
         return Ok(());

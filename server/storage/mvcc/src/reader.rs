@@ -52,17 +52,13 @@ pub trait Reader {
         self.scan_heads(start, end).next().transpose()
     }
 
-    /// Returns the record of the key's version that is visible at the revision `at`. It may be a tombstone.
+    /// Returns the record of the key's version that is visible at the revision `at`. It may be a tombstone, or only the
+    /// metadata (head) of a large version.
     ///
     /// A reader may answer from a cache.
     fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, Self::Error> {
         let (start, end) = crate::key::versions_at(prefix, at);
-        match self.first(&start, &end)? {
-            Some((key, head)) if crate::record::is_head(&head) => {
-                Ok(self.whole(&key, &head)?.map(|record| (key, record)))
-            }
-            found => Ok(found),
-        }
+        self.first(&start, &end)
     }
 
     /// Returns the cached revision and counters of the newest version of the key with this `prefix`, or `None` after a

@@ -157,7 +157,7 @@ pub(crate) fn decode(
 }
 
 /// Returns whether a version record is only a head: the version's metadata without its value.
-pub(crate) fn is_head(record: &[u8]) -> bool {
+pub fn is_head(record: &[u8]) -> bool {
     record.first() == Some(&HEAD)
 }
 

@@ -1,6 +1,16 @@
 use std::{pin::Pin, time::Duration};
 
 use bytes::Bytes;
+use holdfast_proto::{
+    command::{Command, command::Op},
+    etcdserverpb::{PutRequest, RangeRequest},
+};
+use holdfast_store::{
+    engine::OpenEngine,
+    lsm_engine::Lsm,
+    sled_engine::Sled,
+    state::{Database, StateOptions},
+};
 use http::Response;
 use http_body::Body as _;
 
@@ -141,6 +151,58 @@ async fn only_a_read_that_proves_large_waits_for_a_permit() {
     };
     let (long, large, ()) = now(async { tokio::join!(long, large, release) }).await;
     assert!(long.expect("a place").0.is_ok() && large.expect("a place").0.is_ok());
+}
+
+#[tokio::test]
+async fn a_large_value_is_loaded_on_a_thread_and_never_on_the_task() {
+    let engines: [Arc<dyn OpenEngine>; 2] = [Arc::new(Lsm::default()), Arc::new(Sled::default())];
+    for engine in engines {
+        let dir = tempfile::tempdir().unwrap();
+        let options = StateOptions {
+            engine,
+            ..Default::default()
+        };
+        let (database, _) = Database::open(dir.path(), options).unwrap();
+        database.separate_values();
+        let store = database.group(1).unwrap();
+        let mut machine = mvcc::StateMachine::load(&store.view(), Default::default()).unwrap();
+        let reads = LargeReads::bounded(1, 100 * MIB);
+        let limit = limits::SMALL_READ_VALUE_BYTES_MAX;
+        for (index, bytes) in (1..).zip([limit, 5000, MIB, limit - 100, 1]) {
+            let value = Bytes::from(vec![b'v'; bytes]);
+            let put = PutRequest {
+                key: "key".into(),
+                value: value.clone(),
+                ..Default::default()
+            };
+            let command = Command {
+                op: Some(Op::Put(put)),
+                ..Default::default()
+            };
+            let applied = machine.apply(&store.view(), index, &command).unwrap();
+            store.write(applied.writes).unwrap();
+            store.mark_applied(index, Bytes::new()).unwrap();
+            store.flush().await.unwrap();
+
+            let (view, revisions) = (store.view(), machine.revisions());
+            let get = move |reading: &Reading| {
+                let request = RangeRequest {
+                    key: "key".into(),
+                    ..Default::default()
+                };
+                let answer = mvcc::range(&reading.of(&view), revisions, &request);
+                answer.is_ok_and(|answer| answer.kvs[0].value == value)
+            };
+            // The second read uses what the first has cached.
+            for _ in 0..2 {
+                let here = LargeReads::run_here(reads.nothing(Owner::default()), &get);
+                let (is_right, _) = now(here).await.unwrap();
+                assert_eq!(is_right, (bytes < limit).then_some(true), "{bytes} bytes");
+            }
+            let (is_right, _) = now(reads.run_promptly(get)).await.unwrap();
+            assert!(is_right, "{bytes} bytes");
+        }
+    }
 }
 
 #[tokio::test]

@@ -45,6 +45,7 @@ impl Reader for Walked<'_> {
 
     fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, WalkError> {
         self.reading.walk()?;
+        self.reading.load(mvcc::whole_bytes(key, head))?;
         Ok(self.view.whole(key, head)?)
     }
 

@@ -3,6 +3,7 @@
 mod caches;
 mod metered;
 mod random;
+mod values;
 
 use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 

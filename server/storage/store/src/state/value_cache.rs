@@ -29,13 +29,18 @@ const ENTRY_OVERHEAD_BYTES: usize = 192;
 /// The expected size of a cache entry, from which the cache estimates its number of entries.
 const TYPICAL_ENTRY_BYTES: u64 = 512;
 
-/// The key and the record of a version. `None` if the key has no version.
+/// The key and the record of a version, or only its head. `None` if the key has no version.
 pub(super) type Version = Option<(Bytes, Bytes)>;
 
 /// Returns the revision that wrote a version, or 0 if there is no version.
 pub(super) fn revision(version: &Version) -> i64 {
     let key = version.as_ref().and_then(|(key, _)| split_version_key(key));
     key.map_or(0, |(_, revision)| revision.main)
+}
+
+/// Returns whether a version whose key and record take `bytes` may be cached.
+pub(super) fn fits(bytes: usize) -> bool {
+    bytes <= limits::CACHED_VALUE_BYTES_MAX
 }
 
 fn bytes(version: &Version) -> usize {
@@ -109,7 +114,7 @@ impl LatestValues {
     /// Caches the newest version that a read found. The reader's view must hold all writes up to the revision `seen`.
     /// Nothing is cached if the version is too large, or if a later write may have replaced it.
     pub(super) fn offer(&self, prefix: &[u8], newest: &Version, seen: i64) {
-        if prefix.len() + bytes(newest) > limits::CACHED_VALUE_BYTES_MAX {
+        if !fits(prefix.len() + bytes(newest)) {
             return;
         }
         // Copy the bytes, because a slice would keep the engine's whole block in memory.
@@ -139,7 +144,7 @@ impl LatestValues {
             let mut last_written = self.stripe(prefix).lock();
             *last_written = revision.main.max(*last_written);
             if let Some((cached, _)) = self.cache.entries.remove(&Probe(self.owner, prefix))
-                && key.len() + record.len() <= limits::CACHED_VALUE_BYTES_MAX
+                && fits(key.len() + record.len())
             {
                 let version = Some((key.clone(), record.clone()));
                 self.cache.entries.insert(cached, version);

@@ -12,7 +12,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_mvcc::{Floor, Gaps, KeyCounts, Reader, version_prefix, versions_at};
+use holdfast_mvcc::{
+    Floor, Gaps, KeyCounts, Reader, is_head, version_prefix, versions_at, whole_bytes,
+};
 
 use super::{
     StateError,
@@ -68,7 +70,15 @@ impl View {
         let newest = match latest.get(prefix) {
             Some(cached) => self.0.health.check_open().map(|()| cached)?,
             None => {
-                let newest = self.version_at(prefix, i64::MAX)?;
+                let mut newest = self.version_at(prefix, i64::MAX)?;
+                // Of a value that is too large for the cache, the head is cached.
+                if let Some((key, record)) = &mut newest
+                    && is_head(record)
+                    && value_cache::fits(key.len() + whole_bytes(key, record))
+                    && let Some(whole) = self.whole(key, record)?
+                {
+                    *record = whole;
+                }
                 latest.offer(prefix, &newest, at);
                 newest
             }
