@@ -18,7 +18,7 @@ use holdfast_api_requests::{
     deadline,
     forward::degraded,
     keyspace::{Replicas, admit_request},
-    large_reads::{self, Held, LargeReads, Owner, Reading, WalkError, Walked},
+    large_reads::{self, Held, LargeReads, Owner, Reading, Size, WalkError, Walked},
     metrics::Metrics,
     read_shape::ReadShape,
     status::{self, Reply},
@@ -182,6 +182,7 @@ impl KvService {
                 return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
             }
         });
+        let mut size = Size::Unknown;
         if shape.is_small() {
             let work = |reading: &Reading| read_small(&group, reading, &request, &read);
             let answer;
@@ -194,9 +195,10 @@ impl KvService {
                 beside.held = Some(held);
                 return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
             }
+            size = Size::FewKeys;
         }
         let payer = group.clone();
-        let done = self.reads.run_holding(held, move |reading| {
+        let work = Arc::new(move |reading: &Reading| {
             let snapshots_installed = group.raft().shared().snapshots_installed();
             let (published, view, pin) = group.read_pinned();
             let (answer, walk) =
@@ -210,6 +212,7 @@ impl KvService {
             };
             (answer, walk, pinned)
         });
+        let done = self.reads.run_on_thread(held, size, work);
         // Boxed, so that the future of a small read stays small.
         let ((answer, walk, mut pinned), held) = Box::pin(done).await?;
         payer

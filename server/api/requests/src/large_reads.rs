@@ -11,11 +11,11 @@
 //!
 //! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
 //! - All responses together hold at most [`MemoryBudgets::read_answers`], and one more response (`memory.rs`).
-//! - A read on its task loads no large value from the engine, so it does not delay the other tasks.
+//! - A read on its task asks the engine for no large value, because the other tasks would wait meanwhile.
 //! - A small response never waits for memory. A read that waits holds no thread, concurrency slot, value or view of the
 //!   store.
-//! - A small read does not wait for a slot among the large reads. A request does not show how large its range is. So
-//!   while no slot is free, a read is first tried as a small read, with a limit on its work.
+//! - A read of a few keys does not wait for a slot among the large reads. A request does not show how large its range
+//!   is. So while no slot is free, a range is first tried as a small read, with a limit on its work.
 
 mod memory;
 mod paced;
@@ -83,6 +83,17 @@ pub fn refused(error: &ReadError<WalkError>) -> Status {
         }
         error => status::unreadable(error),
     }
+}
+
+/// What is known about the size of a read. It decides where the read runs while no slot for large reads is free.
+#[derive(Clone, Copy)]
+pub enum Size {
+    /// It reads at most [`limits::SMALL_READ_KEYS_MAX`] keys. So it runs to its end beside the large reads.
+    FewKeys,
+    /// It is tried beside the large reads, and waits for a slot if it proves large.
+    Unknown,
+    /// It waits for a slot.
+    Large,
 }
 
 /// Runs a node's potentially large reads, and limits their concurrency and memory.
@@ -182,7 +193,7 @@ impl LargeReads {
         &self,
         work: impl Fn(&Reading) -> T + Send + Sync + 'static,
     ) -> Result<(T, Held), Status> {
-        self.run_on_thread(self.nothing(Owner::default()), false, Arc::new(work))
+        self.run_on_thread(self.nothing(Owner::default()), Size::Large, Arc::new(work))
             .await
     }
 
@@ -201,26 +212,28 @@ impl LargeReads {
         held: Held,
         work: impl Fn(&Reading) -> T + Send + Sync + 'static,
     ) -> Result<(T, Held), Status> {
-        self.run_on_thread(held, true, Arc::new(work)).await
+        self.run_on_thread(held, Size::Unknown, Arc::new(work))
+            .await
     }
 
-    /// Runs `work` on a thread for large reads. If it `may_be_small` and the limit on concurrent large reads is
-    /// reached, it is tried as a small read.
+    /// Runs `work` on a thread for large reads, and charges the response's memory to the reservation `held`.
     pub async fn run_on_thread<T: Send + 'static>(
         &self,
         mut held: Held,
-        mut may_be_small: bool,
+        mut size: Size,
         work: Arc<impl Fn(&Reading) -> T + Send + Sync + 'static>,
     ) -> Result<(T, Held), Status> {
         let caller = Caller(Arc::default());
         loop {
-            let (place, trial_records) = match self.large.working.clone().try_acquire_owned() {
-                Ok(place) => (place, None),
-                Err(_) if may_be_small => (
+            let free = self.large.working.clone().try_acquire_owned();
+            let (place, trial_records) = match (free, size) {
+                (Ok(place), _) => (place, None),
+                (Err(_), Size::FewKeys) => (self.trials.enter().await?, None),
+                (Err(_), Size::Unknown) => (
                     self.trials.enter().await?,
                     Some(limits::READ_TRIAL_RECORDS_MAX),
                 ),
-                Err(_) => (self.large.enter().await?, None),
+                (Err(_), Size::Large) => (self.large.enter().await?, None),
             };
             let reading = Reading::new(held, Some(caller.0.clone()), trial_records);
             let work = work.clone();
@@ -236,7 +249,7 @@ impl LargeReads {
             match answer {
                 Ok(answer) => return Ok((answer, held)),
                 Err(Lack::Memory(bytes)) => held.wait_for(bytes).await?,
-                Err(Lack::Permit) => may_be_small = false,
+                Err(Lack::Permit) => size = Size::Large,
             }
         }
     }

@@ -62,8 +62,8 @@ pub const READ_THREAD_BYTES: usize = 2 * MIB as usize;
 pub const READS_FOR_A_PLACE_MAX: usize = 16 * 1024;
 /// Requests that wait for memory for their responses. At the bound: refused at once.
 pub const READS_FOR_MEMORY_MAX: usize = 4096;
-/// Reads that are tried as small reads at the same time, in addition to the running large reads. At the bound: wait in
-/// a separate queue.
+/// Reads that have few keys or are tried as small reads at the same time, in addition to the running large reads. At
+/// the bound: wait in a separate queue.
 pub const READ_TRIALS_MAX: usize = 4;
 /// Records that a read may scan while it is tried as a small read. At the bound, or at [`READ_MEDIUM_BYTES_MAX`]: it
 /// starts again as a large read.
@@ -73,7 +73,7 @@ pub const WALK_RECORDS_MAX: usize = 256;
 /// Keys in a read that runs directly on the request's task. A read of more keys is handled as a large read.
 pub const SMALL_READ_KEYS_MAX: usize = 8;
 /// Bytes of a version that a read may load from the engine on the request's task. Loading a megabyte can take
-/// milliseconds, in which the thread serves no other call. At the bound: the read starts again as a large read.
+/// milliseconds, in which the thread serves no other call. At the bound: the read starts again on a thread.
 pub const SMALL_READ_VALUE_BYTES_MAX: usize = 128 * KIB as usize;
 /// Bytes of each response that do not count against the memory budget for reads, so that small responses never wait.
 pub const READ_FREE_BYTES_MAX: usize = 2 * holdfast_mvcc::SHORT_ANSWER_BYTES_MAX;

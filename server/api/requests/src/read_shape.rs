@@ -11,7 +11,7 @@ use crate::limits;
 #[derive(Clone, Copy)]
 pub struct ReadShape {
     serializable: bool,
-    /// The maximum number of keys that the read returns. `None` if it is unknown.
+    /// The maximum number of keys that the read returns or compares. `None` if it is unknown.
     keys: Option<usize>,
 }
 
@@ -42,12 +42,11 @@ impl ReadShape {
             // A transaction with only comparisons is linearizable. This is stricter than etcd, which answers it from
             // local state.
             serializable: !(request.success.is_empty() && request.failure.is_empty()),
-            // Compared keys are not in the response, so they do not count.
             keys: request
                 .compare
                 .iter()
                 .all(|c| c.range_end.is_empty())
-                .then_some(0),
+                .then_some(request.compare.len()),
         };
         for operation in request.success.iter().chain(&request.failure) {
             let inner = match &operation.request {
@@ -105,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_txn_of_many_gets_is_no_small_read() {
+    fn a_txn_of_many_keys_is_no_small_read() {
         let gets = |gets: usize| TxnRequest {
             success: vec![of(Operation::RequestRange(RangeRequest::default())).success; gets]
                 .concat(),
@@ -120,5 +119,10 @@ mod tests {
             ..of(Operation::RequestTxn(few))
         };
         assert!(!is_small(&nested));
+        let comparing = TxnRequest {
+            compare: vec![Default::default(); limits::SMALL_READ_KEYS_MAX],
+            ..gets(1)
+        };
+        assert!(!is_small(&comparing));
     }
 }

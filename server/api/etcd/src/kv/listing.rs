@@ -22,7 +22,7 @@ use std::{
 use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use holdfast_api_requests::{
-    large_reads::{self, Chunks, LargeReads, Owner, Reading, WalkError, Walked},
+    large_reads::{self, Chunks, LargeReads, Owner, Reading, Size, WalkError, Walked},
     read_shape::ReadShape,
     status::{self, Reply},
 };
@@ -130,7 +130,7 @@ impl Cursor {
         };
         let timed = Arc::new(move |reading: &Reading| cpu_time::measure(|| read(reading)));
         let held = self.reads.nothing(self.owner.clone());
-        let ((chunk, walk), held) = self.reads.run_on_thread(held, false, timed).await?;
+        let ((chunk, walk), held) = self.reads.run_on_thread(held, Size::Large, timed).await?;
         payer
             .quota()
             .pay_for_read(walk, held.bytes(), &mut self.waited)

@@ -143,6 +143,10 @@ async fn only_a_read_that_proves_large_waits_for_a_permit() {
     };
     let (answer, _) = now(read(1_000, MIB / 2)).await.expect("a trial");
     answer.expect("it is small");
+    let get = Arc::new(|reading: &Reading| reading.keep(2 * MIB));
+    let get = reads.run_on_thread(reads.nothing(Owner::default()), Size::FewKeys, get);
+    let (answer, _) = now(get).await.expect("it needs no permit");
+    answer.expect("a few values may be large");
     let (long, large) = (read(limits::READ_TRIAL_RECORDS_MAX, 0), read(0, 2 * MIB));
     let queued = || limits::READS_FOR_A_PLACE_MAX - reads.large.waiting.available_permits();
     let release = async {
