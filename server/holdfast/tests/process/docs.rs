@@ -212,7 +212,7 @@ mod slow {
     fn the_samples_of_every_page_work() {
         let has_own_test = |page: &str| [MIGRATION, MIRROR, getting_started::PAGE].contains(&page);
         for page in pages().iter().filter(|page| !has_own_test(page)) {
-            // The pages take minutes together. A test that waits to run alone would hold up all others for that long.
+            // Lock for one page at a time. All pages take minutes, and a test that waits to run alone blocks the rest.
             let _shared = MACHINE.read();
             run_page(page, &mut Terminal::new());
         }
