@@ -21,8 +21,10 @@ use crate::{
     output::{Format, Screen, id},
 };
 
-/// The lowest rate that puts a node first. One stray request, such as an operator's, gives at most about half of it.
-const BUSY_REQUESTS_PER_SECOND: f64 = 2.0;
+/// The time over which a node measures its load, once it has run for that long.
+const LOAD_WINDOW: Duration = Duration::from_secs(5);
+/// The fewest requests within that time that put a node first. An operator's command makes fewer.
+const BUSY_REQUESTS: f64 = 10.0;
 
 /// One node in the restart plan.
 pub struct Step {
@@ -70,7 +72,8 @@ impl Past {
             if node.watches > 0 || node.load.is_some() {
                 used.insert(member.id);
             }
-            if node.watches > 0 || node.load.as_ref().is_some_and(is_steady) {
+            let uptime = Duration::from_millis(node.uptime_ms);
+            if node.watches > 0 || node.load.is_some_and(|load| is_steady(&load, uptime)) {
                 busy.insert(member.id);
             }
         }
@@ -103,8 +106,10 @@ impl Past {
     }
 }
 
-fn is_steady(load: &Load) -> bool {
-    load.reads_per_second + load.writes_per_second >= BUSY_REQUESTS_PER_SECOND
+/// Judges by the number of requests, because one request gives a high rate on a node that has just started.
+fn is_steady(load: &Load, uptime: Duration) -> bool {
+    let rate = load.reads_per_second + load.writes_per_second;
+    rate * uptime.min(LOAD_WINDOW).as_secs_f64() >= BUSY_REQUESTS
 }
 
 /// Returns the restart plan: the nodes in `chosen`, or all if it is empty, sorted by zone. Sick nodes come first, and
@@ -213,7 +218,10 @@ mod tests {
             writes_per_second,
             ..Load::default()
         };
-        assert!(!is_steady(&load(0.0, 1.01)));
-        assert!(is_steady(&load(1.0, 1.0)));
+        let (new, old) = (Duration::from_millis(600), Duration::from_secs(3600));
+        assert!(!is_steady(&load(0.0, 4.0), new));
+        assert!(is_steady(&load(0.0, 20.0), new));
+        assert!(!is_steady(&load(0.0, 1.01), old));
+        assert!(is_steady(&load(1.0, 1.0), old));
     }
 }
