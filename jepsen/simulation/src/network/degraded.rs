@@ -58,18 +58,18 @@ impl Process {
         perform(self.group.clone()).await
     }
 
-    /// Returns the other voters that this node can reach. They are sorted by health, then leader first, then by
-    /// round-trip time.
+    /// Returns the other voters that this node can reach. They are sorted by their link, then by health, then leader
+    /// first, then by round-trip time.
     fn candidates(&self) -> Vec<NodeId> {
         let status = self.group.status();
         let mut reports = self.reporter.report();
         reports.retain(|it| it.node != self.id.node && status.voters.contains(&it.node));
         reports.retain(|it| it.can_be_called);
-        reports.retain(|it| !self.group.elector().is_blocked_from(it.node));
         reports.sort_by_key(|it| {
             let leads = status.leadership.leader == Some(it.node);
             (it.state != State::Alive, !leads, it.round_trip)
         });
-        reports.iter().map(|it| it.node).collect()
+        let nodes = reports.iter().map(|it| it.node).collect();
+        self.group.elector().by_usable_link(nodes)
     }
 }

@@ -412,14 +412,15 @@ impl Forwarder {
         };
         let mut replicas = keyspace.voters.clone();
         replicas.retain(|node| *node != self.replicas.config.node.id);
-        if let Some(group) = group {
-            replicas.retain(|node| !group.elector().is_blocked_from(*node));
-        }
-        order(
+        let ordered = order(
             &replicas,
             leader.map(|(node, _)| node),
             &self.replicas.reporter.report(),
-        )
+        );
+        match group {
+            Some(group) => group.elector().by_usable_link(ordered),
+            None => ordered,
+        }
     }
 
     /// Returns the other nodes with a replica, nearest first, if they can be called.

@@ -31,6 +31,8 @@ pub struct Condition {
     pub is_short_of_cpu: bool,
     /// The peers that answer the node's heartbeats, but not its large messages.
     pub blocked: Vec<NodeId>,
+    /// The peers that have yet to answer a probe for such a link. Known only for the local node.
+    pub doubted: Vec<NodeId>,
     /// The node's disk is nearly full.
     pub is_short_of_space: bool,
     /// The groups in which the node still ranks lower as a leader because of a forced resignation.
@@ -241,6 +243,11 @@ impl View {
     pub fn is_blocked(&self, one: NodeId, other: NodeId) -> bool {
         let reports = |node, peer| self.condition(node, |it| it.blocked.contains(&peer));
         reports(one, other) || reports(other, one)
+    }
+
+    /// Returns whether this node waits for the answer to a probe of its link to `peer`.
+    pub fn doubts_link_to(&self, peer: NodeId) -> bool {
+        self.condition(self.me(), |it| it.doubted.contains(&peer))
     }
 
     /// Returns whether the link drops large messages, or one node has suspected the other for at least `time`.

@@ -228,9 +228,13 @@ impl Elector {
             .map_or_else(Vec::new, |own| own.blocked.clone())
     }
 
-    /// Returns whether either end has found that the link to `peer` drops large messages.
-    pub fn is_blocked_from(&self, peer: NodeId) -> bool {
-        self.view().is_blocked(self.me, peer)
+    /// Returns those of `peers` that a request may be forwarded to. It leaves out the links that drop large messages,
+    /// and moves those that may drop them to the end. Otherwise the order stays.
+    pub fn by_usable_link(&self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+        let view = self.view();
+        peers.retain(|peer| !view.is_blocked(self.me, *peer));
+        peers.sort_by_key(|peer| view.doubts_link_to(*peer));
+        peers
     }
 
     #[cfg(test)]

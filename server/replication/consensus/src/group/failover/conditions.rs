@@ -200,8 +200,10 @@ impl Failover {
             };
             conditions.insert(*node, condition);
         }
+        let doubted = peers.iter().filter(|(_, peer)| peer.link.is_doubted());
         let own = Condition {
             usual_round_trips,
+            doubted: doubted.map(|(node, _)| *node).collect(),
             ..decode(&own, false)
         };
         conditions.insert(self.me, own);

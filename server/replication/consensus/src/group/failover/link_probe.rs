@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A probe is larger than any packet and needs no disk. So it distinguishes a bad link from a slow peer. Probing starts
-//! when work on the link stalls, or when a peer reports a blocked link. A blocked link is probed until it works again.
+//! when work on the link stalls, or when this node or a peer finds another blocked link. A blocked link is probed until
+//! it works again.
 
 use std::{
     sync::{Arc, Weak},
@@ -60,6 +61,11 @@ struct Observed {
 impl LinkProbe {
     pub(super) fn is_blocked(&self) -> bool {
         self.doubt.as_ref().is_some_and(|doubt| doubt.is_blocked)
+    }
+
+    /// Returns whether the link has yet to answer a probe.
+    pub(super) fn is_doubted(&self) -> bool {
+        self.doubt.is_some()
     }
 
     /// Begins to probe the link, unless a probe was answered recently.
@@ -139,8 +145,9 @@ impl Failover {
                 .stalled(node)
                 .is_none_or(|it| it.part != Part::EventLoop || now < it.since + lapse(node))
         };
-        let mut is_open = false;
-        for (&node, peer) in self.peers.lock().iter_mut() {
+        let (mut is_open, mut has_found_one) = (false, false);
+        let mut peers = self.peers.lock();
+        for (&node, peer) in peers.iter_mut() {
             let link = &mut peer.link;
             let was_blocked = link.is_blocked();
             // Do not probe a silent peer. But keep a link marked as blocked, in case the suspected peer returns.
@@ -171,9 +178,14 @@ impl Failover {
                     peer = node,
                     "the link to a peer carries heartbeats, but no large messages: check the MTU on its path"
                 );
-                self.wake.notify_one();
+                has_found_one = true;
             }
             is_open |= !link.is_blocked();
+        }
+        if has_found_one {
+            // The cause may be at this node's end. Then a detour over another of its links would fail too.
+            peers.values_mut().for_each(|peer| peer.link.doubt(now));
+            self.wake.notify_one();
         }
         is_open.then(|| now + limits::STANDSTILL_CHECK_EVERY)
     }

@@ -45,8 +45,8 @@ struct Others {
     say: Mutex<BTreeMap<NodeId, peer::SurveyMessage>>,
     /// If set, the peers answer no heartbeats.
     deaf: AtomicBool,
-    /// If set, the peers answer no probe of a link.
-    drop_probes: AtomicBool,
+    /// The peers that answer no probe of a link.
+    drop_probes: Mutex<Vec<NodeId>>,
     /// If set, the peers do not answer append requests with entries.
     drop_entries: Arc<AtomicBool>,
     transfers: Mutex<Vec<NodeId>>,
@@ -68,8 +68,8 @@ impl Script for Others {
         scripted::answered(Box::pin(passed), scripted::confirm)
     }
 
-    fn probe_link(&self, _: NodeId) -> Eventual<()> {
-        if self.drop_probes.load(Ordering::Relaxed) {
+    fn probe_link(&self, to: NodeId) -> Eventual<()> {
+        if self.drop_probes.lock().contains(&to) {
             return Box::pin(std::future::pending());
         }
         Box::pin(std::future::ready(Ok(())))

@@ -1,5 +1,7 @@
 //! Tests failures that the failure detector does not see, or that only some voters see.
 
+use holdfast_leadership::Condition;
+
 use super::*;
 use crate::group::HandOverError;
 
@@ -28,7 +30,7 @@ async fn a_leader_whose_links_drop_large_messages_is_replaced_despite_its_heartb
     let world = World::following().await;
     world.report(all_well());
     world.say(LEADER, says(true, &[]));
-    world.others.drop_probes.store(true, Ordering::Relaxed);
+    world.others.drop_probes.lock().push(LEADER);
     write_in_background(&world);
     scripted::until("verdict on the link", || {
         world.group.elector().blocked_peers() == [LEADER]
@@ -37,7 +39,7 @@ async fn a_leader_whose_links_drop_large_messages_is_replaced_despite_its_heartb
     assert_eq!(world.term(), 1, "the leader still reaches a quorum");
     scripted::until("detour", || world.group.is_degraded()).await;
 
-    world.others.drop_probes.store(false, Ordering::Relaxed);
+    world.others.drop_probes.lock().clear();
     let condition = Some(peer::Condition {
         blocked: vec![LEADER],
         ..Default::default()
@@ -100,10 +102,11 @@ async fn a_follower_that_reaches_a_quorum_waits_for_a_slow_failover() {
 async fn a_follower_whose_links_all_drop_large_messages_has_lost_its_leader() {
     let world = World::follower().await;
     world.report(all_well());
-    world.others.drop_probes.store(true, Ordering::Relaxed);
-    for peer in [LEADER, THIRD] {
+    world.others.drop_probes.lock().extend([LEADER, THIRD]);
+    // The node must think of its link to the third voter by itself.
+    {
         let mut peers = world.failover.peers.lock();
-        peers.entry(peer).or_default().link.doubt(Instant::now());
+        peers.entry(LEADER).or_default().link.doubt(Instant::now());
     }
     world.watch();
     scripted::until("verdict on the links", || {
@@ -111,6 +114,19 @@ async fn a_follower_whose_links_all_drop_large_messages_has_lost_its_leader() {
     })
     .await;
     assert!(!world.group.reads.leader_is_lost(), "no read has failed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_are_forwarded_over_no_blocked_link_and_over_a_doubted_one_last() {
+    let world = World::follower().await;
+    let own = Condition {
+        blocked: vec![4],
+        doubted: vec![4, 5],
+        ..Default::default()
+    };
+    let elector = world.group.elector();
+    elector.set_conditions(&Arc::new([(ME, own)].into()));
+    assert_eq!(elector.by_usable_link(vec![4, 5, 7, 6]), [7, 6, 5]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
