@@ -148,6 +148,7 @@ impl Failover {
         let (mut is_open, mut has_found_one) = (false, false);
         let mut peers = self.peers.lock();
         for (&node, peer) in peers.iter_mut() {
+            debug_assert_ne!(node, self.me, "a probe of itself would never be answered");
             let link = &mut peer.link;
             let was_blocked = link.is_blocked();
             // Do not probe a silent peer. But keep a link marked as blocked, in case the suspected peer returns.

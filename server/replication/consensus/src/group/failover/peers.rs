@@ -82,7 +82,7 @@ impl Failover {
             has_returned |= peer.suspected && !is_suspected;
             peer.suspected = is_suspected;
         }
-        for node in suspicions.heard() {
+        for node in suspicions.heard().filter(|node| *node != self.me) {
             let peer = peers.entry(node).or_default();
             let boot = suspicions.boot(node);
             if peer.boot.is_some() && peer.boot != boot {
