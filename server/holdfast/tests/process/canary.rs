@@ -10,6 +10,7 @@ use rand::Rng;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
+    sync::watch,
     task::JoinSet,
 };
 
@@ -192,11 +193,18 @@ mod slow {
             rng.fill_bytes(&mut value);
             let (client, mut clients) = (cluster.stock_client(2).await, JoinSet::new());
             let client = client.with_timeout(Duration::from_secs(1));
+            // The writes wait for the change. Earlier ones would make node 2 the busy node, and so the canary.
+            let (changed, is_changed) = watch::channel(false);
             repeat(&mut clients, move || {
                 let (client, value) = (client.clone(), value.clone());
-                async move { client.put("key", value).await }
+                let mut is_changed = is_changed.clone();
+                async move {
+                    is_changed.wait_for(|is| *is).await.unwrap();
+                    client.put("key", value).await
+                }
             });
             let change = |node: &mut Node| {
+                changed.send_replace(true);
                 node.configure(|config| config.node.peer_routes = routes.to_vec());
                 node.start();
             };
