@@ -261,12 +261,20 @@ impl Node {
             standing: standing.clone(),
             reporter: detector.reporter(),
         });
+        let reporter = detector.reporter();
+        let failover = Failover::new(
+            identity.node_id,
+            transport.clone(),
+            detector.suspicions(),
+            Box::new(move || reporter.round_trips()),
+        );
         let forwarder = Forwarder::new(
             transport.clone(),
             replicas.clone(),
             access.clone(),
             reads.clone(),
             integrity.clone(),
+            failover.clone(),
         );
         let context = Arc::new(ServiceContext {
             integrity,
@@ -301,13 +309,6 @@ impl Node {
         let versions = MemberVersions::new(identity.node_id);
         follow_roster::follow_features(&versions, &roster);
         let suspicions = detector.suspicions();
-        let reporter = detector.reporter();
-        let failover = Failover::new(
-            identity.node_id,
-            transport.clone(),
-            suspicions.clone(),
-            Box::new(move || reporter.round_trips()),
-        );
         let peer_server = PeerServer::new(gossip, here, versions.clone(), trust, failover.clone())
             .with_traces(context.monitor.traces.clone());
         let peers = serve_forwarded(PeerPort::new(peer_server), &context)

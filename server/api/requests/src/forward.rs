@@ -14,6 +14,7 @@
 //!   state machine answers the retry, the outcome is reported as unknown: the earlier attempt may have taken effect.
 //!   This node adds a retry id if the client sent none (`repeat.rs`).
 //! - This node stops waiting for a replica that hangs as soon as its failure detector suspects that replica's node.
+//! - A request that takes long makes this node probe its link. If that link drops large packets, another is used.
 //! - The replicas come from this node's copy of the registry. The current registry is read from the cluster only after
 //!   all these replicas have failed.
 //! - The forwarded request carries the time that remains until the client's deadline.
@@ -35,11 +36,12 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_consensus::{
-    group::GroupError,
+    group::{Failover, GroupError},
     raft::{NodeId, TransportError},
 };
 use holdfast_detector::{Evidence, Report, State};
 use holdfast_integrity::Integrity;
+use holdfast_keyspace::SYSTEM_GROUP;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, TxnRequest},
@@ -170,6 +172,7 @@ pub struct Forwarder {
     access: Arc<Access>,
     reads: Arc<LargeReads>,
     integrity: Arc<Integrity>,
+    failover: Arc<Failover>,
     connections: Connections,
 }
 
@@ -181,6 +184,7 @@ impl Forwarder {
         access: Arc<Access>,
         reads: Arc<LargeReads>,
         integrity: Arc<Integrity>,
+        failover: Arc<Failover>,
     ) -> Self {
         Self {
             connections: Connections::new(peers, &replicas.config.memory()),
@@ -188,12 +192,18 @@ impl Forwarder {
             access,
             reads,
             integrity,
+            failover,
         }
     }
 
     /// Returns the connections to peers, for a stream that is relayed.
     pub fn peers(&self) -> &Arc<GrpcTransport> {
         &self.connections.peers
+    }
+
+    /// Begins to probe the link to `node`, because a relayed stream over it has broken.
+    pub fn doubt_link(&self, node: NodeId) {
+        self.failover.doubt_link(node);
     }
 
     /// Reads the whole body of a call with one request message, including the gRPC prefix.
@@ -291,7 +301,8 @@ impl Forwarder {
         let unknown = || status::group(&GroupError::LeaderLost);
         let mut outcome_unknown = false;
         loop {
-            for node in self.candidates(keyspace, kind) {
+            let candidates = self.candidates(keyspace, kind);
+            for &node in &candidates {
                 let call = || place.route(call(rpc, &headers, &frame, deadline));
                 let answered = tokio::select! {
                     // Prefer a response that has already arrived, even if the node is now suspected.
@@ -300,6 +311,10 @@ impl Forwarder {
                     () = self.given_up(node, may_repeat) => Err(TransportError::Lost {
                         to: node,
                         why: "it is suspected of having failed".into(),
+                    }),
+                    () = self.link_given_up(node, &candidates, may_repeat) => Err(TransportError::Lost {
+                        to: node,
+                        why: "its link drops large packets".into(),
                     }),
                 };
                 match answered {
@@ -385,6 +400,26 @@ impl Forwarder {
         }
     }
 
+    /// Has the link to `node` probed while a call waits. Returns once the call should go to another of the `candidates`.
+    async fn link_given_up(&self, node: NodeId, candidates: &[NodeId], may_repeat: bool) {
+        loop {
+            tokio::time::sleep(limits::PASSED_PROBE_AFTER).await;
+            self.failover.doubt_link(node);
+            if may_repeat && !self.by_link(candidates.to_vec()).contains(&node) {
+                return;
+            }
+        }
+    }
+
+    /// Leaves out the nodes whose links drop large packets, and moves those with doubted links to the end.
+    fn by_link(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        // Every node runs `system`, and all its groups know the same about its links.
+        let system = self.replicas.keyspaces.by_id(SYSTEM_GROUP);
+        let usable = system.map(|it| it.elector().by_usable_link(nodes.clone()));
+        // If no link carries large packets, small requests still pass.
+        usable.filter(|it| !it.is_empty()).unwrap_or(nodes)
+    }
+
     /// Returns whether this node is a voter or reader whose replica will run soon. Serializable reads on one voter never go back
     /// in time, so they must not be forwarded to a replica that may be ahead. A quarantined replica is exempt from this
     /// guarantee.
@@ -402,7 +437,6 @@ impl Forwarder {
         let Some(contents) = self.replicas.registry.known() else {
             return Vec::new();
         };
-        let group = self.replicas.keyspaces.by_name(keyspace);
         let Some(keyspace) = contents.keyspaces.get(keyspace) else {
             return Vec::new();
         };
@@ -412,15 +446,11 @@ impl Forwarder {
         };
         let mut replicas = keyspace.voters.clone();
         replicas.retain(|node| *node != self.replicas.config.node.id);
-        let ordered = order(
+        self.by_link(order(
             &replicas,
             leader.map(|(node, _)| node),
             &self.replicas.reporter.report(),
-        );
-        match group {
-            Some(group) => group.elector().by_usable_link(ordered),
-            None => ordered,
-        }
+        ))
     }
 
     /// Returns the other nodes with a replica, nearest first, if they can be called.

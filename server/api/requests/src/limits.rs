@@ -110,6 +110,8 @@ pub const PASSED_BUFFERED_BYTES: usize = 512 * KIB as usize;
 /// How many retry ids a node tries for one forwarded write, if the retry table keeps evicting them. At the bound: the
 /// write is sent once without an id.
 pub const PASSED_REGISTRATIONS_MAX: usize = 3;
+/// How long a forwarded request waits before its link is probed, and between two looks at the result.
+pub const PASSED_PROBE_AFTER: Duration = Duration::from_millis(500);
 /// Delay before forwarding is retried after every replica has failed to answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.

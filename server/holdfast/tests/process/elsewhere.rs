@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-const ORDERS: &str = "orders";
+pub const ORDERS: &str = "orders";
 
 /// Starts five nodes with the keyspace `orders`. Returns the cluster, the nodes with a replica, and the other nodes.
 pub async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {

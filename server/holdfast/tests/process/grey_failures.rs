@@ -4,12 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_client::Client;
 use holdfast_links::{LinkFault, LinkState};
+use holdfast_proto::v1::KeyspaceSettings;
 use holdfast_server::config::Role;
 use rand::{Rng, rngs::StdRng};
 
 use crate::{
     distance::{route_dials_through, route_through},
+    elsewhere::{ORDERS, only_through},
     harness::{Cluster, PATIENCE, run, until},
+    protocol::requests::with_replicas,
 };
 
 /// Starts three nodes with node 1 as the leader. Returns the links from node 1 to the nodes 2 and 3.
@@ -103,8 +106,87 @@ async fn check_detour(rng: &mut StdRng, between_sites: LinkFault) {
     }
 }
 
+/// Four nodes, of which node 4 has no replica of the keyspace. Node 1 leads the keyspace, and is nearest to node 4.
+struct Outsider {
+    cluster: Cluster,
+    client: Client,
+    client_of_leader: Client,
+    link_to_leader: Arc<LinkState>,
+}
+
+impl Outsider {
+    async fn start(rng: &mut StdRng) -> Self {
+        let mut cluster = Cluster::new(rng, 4, |_| {});
+        let [link_to_leader, far] = <[Arc<LinkState>; 2]>::default();
+        far.set(LinkFault::distance(Duration::from_millis(20)));
+        for (node, link) in [(1, &link_to_leader), (2, &far), (3, &far)] {
+            route_through(&mut cluster, 4, node, link).await;
+        }
+        cluster.start_all_and_wait().await;
+        let zones = [1, 2, 3].map(|id| cluster.node(id).config.node.zone.clone());
+        let settings = KeyspaceSettings {
+            home: zones[0].clone(),
+            zones: zones.to_vec(),
+            ..with_replicas(3)
+        };
+        let operator = cluster.client(1).await;
+        let created = operator.create_keyspace(ORDERS, settings).await.unwrap();
+        assert_eq!(created.keyspace.unwrap().voters, [1, 2, 3]);
+        let [client_of_leader, client] = [1, 4].map(|id| only_through(cluster.node(id)));
+        client_of_leader.admin().transfer_leader(1).await.unwrap();
+        until_written(&client, b"small").await;
+        Self {
+            cluster,
+            client,
+            client_of_leader,
+            link_to_leader,
+        }
+    }
+}
+
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_without_a_replica_forwards_around_a_link_that_drops_large_packets() {
+        run(async |rng| {
+            let outsider = Outsider::start(rng).await;
+            outsider.link_to_leader.set(wrong_mtu());
+            let value = large_value(rng);
+            // This client gives up before the stuck connection breaks, after which another replica would be tried anyway.
+            let client = outsider.client.with_timeout(Duration::from_secs(1));
+            until("ten writes in a row", PATIENCE, async || {
+                for _ in 0..10 {
+                    let put = client.put("key", value.clone()).await;
+                    put.map_err(|error| error.to_string())?;
+                }
+                Ok::<_, String>(())
+            })
+            .await;
+            let read = outsider.client.get("key").await.unwrap();
+            assert_eq!(read.kvs[0].value, value);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_without_a_replica_relays_a_watch_around_a_link_that_drops_large_packets() {
+        run(async |rng| {
+            let outsider = Outsider::start(rng).await;
+            let mut watch = outsider.client.watch("watched").await.unwrap();
+            outsider.link_to_leader.set(wrong_mtu());
+            let value = large_value(rng);
+            let put = outsider.client_of_leader.put("watched", value.clone());
+            put.await.unwrap();
+            let response = tokio::time::timeout(PATIENCE, watch.message()).await;
+            let response = response.expect("an event").unwrap().unwrap();
+            assert_eq!(response.events[0].kv.as_ref().unwrap().value, value);
+            // A new relay can miss the bad link by luck. So check that the node has found it.
+            let found = ["carries heartbeats, but no large messages"];
+            outsider.cluster.until_logged(4, 0, &found).await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -10,12 +10,14 @@ mod inbound;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
+    sync::Arc,
     time::Instant,
 };
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_access::Identity;
+use holdfast_api_requests::forward::Forwarder;
 use holdfast_consensus::{
     raft::NodeId,
     watch::{Charge, Selection, Update, Watch},
@@ -54,6 +56,7 @@ enum Asker {
 
 pub(super) struct Relay {
     pub node: NodeId,
+    forwarder: Arc<Forwarder>,
     /// The highest Raft term seen in a response.
     pub term: u64,
     requests: mpsc::Sender<Vec<WatchRequest>>,
@@ -101,6 +104,7 @@ impl Relay {
                 let memory = service.watches.memory().clone();
                 return Some(Relay {
                     node,
+                    forwarder: service.forwarder.clone(),
                     term: 0,
                     requests,
                     responses: Inbound::new(response.into_body(), memory),
@@ -215,6 +219,10 @@ impl Relay {
         let Some(received) = self.received.take() else {
             return Ok(Vec::new());
         };
+        if matches!(received, Err(Broken::Ended(_))) {
+            // The cause may be an event that is too large for the link. It would break the next relay too.
+            self.forwarder.doubt_link(self.node);
+        }
         Ok(self.update(received?).into_iter().collect())
     }
 

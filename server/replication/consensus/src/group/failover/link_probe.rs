@@ -136,6 +136,17 @@ impl LinkProbe {
 }
 
 impl Failover {
+    /// Begins to probe the link to `peer`, because work outside the groups, such as a forwarded request, stands still.
+    pub fn doubt_link(&self, peer: NodeId) {
+        let mut peers = self.peers.lock();
+        let link = &mut peers.entry(peer).or_default().link;
+        let was_doubted = link.is_doubted();
+        link.doubt(Instant::now());
+        if link.is_doubted() && !was_doubted {
+            self.wake.notify_one();
+        }
+    }
+
     /// Probes the doubted links. Returns the time of the next check, if any link is still undecided.
     pub(super) fn probe_links(self: &Arc<Self>, now: Instant) -> Option<Instant> {
         let suspicions = self.suspicions.borrow().clone();
