@@ -28,6 +28,8 @@ const VALUES: usize = 96;
 const LINK_BYTES_PER_SECOND: u64 = 6 << 20;
 const PUT_INTERVAL: Duration = Duration::from_millis(20);
 const HELD: Duration = Duration::from_secs(2);
+/// Longer than all waits of the check together.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// What happens during a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -51,6 +53,8 @@ struct Trial<'a> {
 pub(super) async fn check(event: InCopy, cluster: &dyn Cluster, members: &[Node]) -> Finding {
     let checked = async {
         let operator = operator(members)?;
+        // Otherwise placement could move the replica away from the follower, which would then need no copy.
+        operator.admin().pause_autopilot(PAUSE_MAX).await?;
         operator
             .admin()
             .create_keyspace(KEYSPACE, Default::default())
@@ -62,10 +66,13 @@ pub(super) async fn check(event: InCopy, cluster: &dyn Cluster, members: &[Node]
             client,
         };
         trial.fill().await?;
-        tokio::select! {
+        let anomaly = tokio::select! {
             anomaly = trial.copy(event) => anomaly,
             never = trial.write() => match never {},
-        }
+        };
+        // Ignore a failure, because the pause ends by itself.
+        let _ = operator.admin().resume_autopilot().await;
+        anomaly
     };
     match checked.await {
         Ok(anomaly) => {
