@@ -149,9 +149,12 @@ impl Lease for LeaseService {
     ) -> Reply<LeaseRevokeResponse> {
         self.check_has_leases(&request).await?;
         let id = request.get_ref().id;
-        Caller::of(request.extensions()).is_about(format_args!("lease {id:x}"));
+        let caller = Caller::of(request.extensions());
+        caller.is_about(format_args!("lease {id:x}"));
         self.permit_revocation(&request).await?;
-        match self.kv.write(request, Op::LeaseRevoke).await? {
+        let group = self.replicas.group(&request).await?;
+        let revocation = self.access.revocation(caller, &group, id)?;
+        match self.kv.write(request, |_| revocation).await? {
             (Outcome::LeaseRevoke(mut answer), term, _) => {
                 self.replicas.complete(&mut answer.header, term);
                 Ok(Response::new(answer))

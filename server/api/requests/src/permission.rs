@@ -12,6 +12,10 @@ use bytes::Bytes;
 use holdfast_access::{Grants, Identity, Mode, Policy, Refusal, Use, UsesKeys};
 use holdfast_consensus::group::Group;
 use holdfast_mvcc::{self as mvcc, StateError};
+use holdfast_proto::{
+    command::{LeaseRevokeWithin, command::Op, lease_revoke_within::Range},
+    etcdserverpb::LeaseRevokeRequest,
+};
 use tonic::{Code, Request, Status};
 
 use crate::{
@@ -186,6 +190,21 @@ impl Access {
         let _ = Box::pin(self.policies.catch_up_soon()).await;
         let decision = check.decide(self.policies.known(), reads).await?;
         decision.map_err(status::refused)
+    }
+
+    /// Returns the command that revokes a lease for this caller. A key can be attached until the command is applied, so
+    /// the command names the keys that the caller may delete.
+    pub fn revocation(&self, caller: &Caller, group: &Group, id: i64) -> Result<Op, Status> {
+        let policy = self.policies.known();
+        let grants = policy.grants(&caller.identity).map_err(status::refused)?;
+        if grants.allows_all(group.keyspace(), Mode::Write)
+            || group.version() < mvcc::CHECKED_REVOCATIONS
+        {
+            return Ok(Op::LeaseRevoke(LeaseRevokeRequest { id }));
+        }
+        let ranges = grants.ranges(group.keyspace(), Mode::Write).iter().cloned();
+        let ranges = ranges.map(|(start, end)| Range { start, end }).collect();
+        Ok(Op::LeaseRevokeWithin(LeaseRevokeWithin { id, ranges }))
     }
 
     /// Returns the keys attached to a lease in the local replica.

@@ -221,6 +221,7 @@ pub fn answered(error: &Error) -> Status {
         Kind::LeaseNotFound => Status::not_found("etcdserver: requested lease not found"),
         Kind::LeaseExists => Status::failed_precondition("etcdserver: lease already exists"),
         Kind::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
+        Kind::PermissionDenied => refused(Refusal::PermissionDenied),
         Kind::ClientUnknown => {
             let status = Status::failed_precondition(format!(
                 "holdfast: {}; register with holdfast.v1.Sessions/Register for a new one",

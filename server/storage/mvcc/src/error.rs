@@ -78,6 +78,7 @@ pub(crate) enum Refusal {
     LeaseNotFound { lease: i64 },
     LeaseExists { lease: i64 },
     LeaseTtlTooLarge,
+    ForbiddenKey { lease: i64 },
     Compacted { requested: i64, compact: i64 },
     FutureRevision { requested: i64, current: i64 },
     Malformed(&'static str),
@@ -103,6 +104,10 @@ impl From<Refusal> for command::Error {
             Refusal::LeaseTtlTooLarge => (
                 Kind::LeaseTtlTooLarge,
                 "the time to live is too long".to_owned(),
+            ),
+            Refusal::ForbiddenKey { lease } => (
+                Kind::PermissionDenied,
+                format!("lease {lease} has a key that the caller may not delete"),
             ),
             Refusal::Compacted { requested, compact } => (
                 Kind::Compacted,

@@ -105,8 +105,8 @@ pub use retained::{retained_bytes, snapshot_versions, snapshot_versions_after, u
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
 pub use sieve::{Floor, Sieve, Verdict};
 pub use version::{
-    BATCHES, LEASES, REGISTRATION, RESTORE, TIMES, Unknown, VERSION, changes_data, dated, decode,
-    decode_entry, encode_entry, needed, should_share,
+    BATCHES, CHECKED_REVOCATIONS, LEASES, REGISTRATION, RESTORE, TIMES, Unknown, VERSION,
+    changes_data, dated, decode, decode_entry, encode_entry, needed, should_share,
 };
 pub use write::Write;
 pub use written_keys::likely_written;

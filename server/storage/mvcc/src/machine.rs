@@ -14,7 +14,7 @@ use holdfast_proto::{
 use prost::Message;
 
 use crate::{
-    Deferred, Reader, Revisions, StateError, Write,
+    Deferred, Reader, Revisions, StateError, Write, attachment,
     error::{Fail, Refusal},
     execution::Execution,
     lease,
@@ -292,6 +292,13 @@ impl StateMachine {
                 return Ok((Applied::of(outcome, vec![write]), self.revisions));
             }
             Some(Op::LeaseRevoke(request)) => {
+                execution.revoke(request.id, None)?;
+                Outcome::LeaseRevoke(LeaseRevokeResponse {
+                    header: execution.header(),
+                })
+            }
+            Some(Op::LeaseRevokeWithin(request)) => {
+                attachment::check_within(reader, self.revisions, request)?;
                 execution.revoke(request.id, None)?;
                 Outcome::LeaseRevoke(LeaseRevokeResponse {
                     header: execution.header(),

@@ -19,6 +19,7 @@
 //! | 4 | leases |
 //! | 5 | restoring a backup |
 //! | 6 | the time of each revision; sealing a keyspace |
+//! | 7 | a revocation of a lease that names the keys that it may delete |
 //!
 //! Applying depends only on the state, including its [`Settings`](holdfast_proto::command::Settings), and on the
 //! constants of this crate. Changing such a constant requires a new version.
@@ -31,7 +32,7 @@ use holdfast_proto::{
 use prost::Message;
 
 /// The version of the state machine in this program.
-pub const VERSION: u32 = 6;
+pub const VERSION: u32 = 7;
 /// The first state machine version in which clients must register to use retry ids.
 pub const REGISTRATION: u32 = 2;
 /// The first state machine version in which several commands can share one log entry.
@@ -42,6 +43,8 @@ pub const LEASES: u32 = 4;
 pub const RESTORE: u32 = 5;
 /// The first state machine version that records the time of each revision, and can seal a keyspace.
 pub const TIMES: u32 = 6;
+/// The first state machine version that checks the keys of a lease when it revokes that lease.
+pub const CHECKED_REVOCATIONS: u32 = 7;
 
 /// A command or a state that this program does not support. It must not be skipped, so the group stops on this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,6 +91,7 @@ pub fn needed(op: &Op) -> u32 {
         }
         Op::Restore(restore) if restore.seal => TIMES,
         Op::Restore(_) => RESTORE,
+        Op::LeaseRevokeWithin(_) => CHECKED_REVOCATIONS,
     }
 }
 
@@ -149,9 +153,8 @@ pub fn dated(entry: &[u8], time_ms: u64) -> Bytes {
 pub fn changes_data(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Batch(_) => true,
-        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
-            true
-        }
+        Op::LeaseGrant(_) | Op::LeaseCheckpoint(_) => true,
+        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
         Op::Restore(restore) => !restore.seal && !restore.only_skip,
         Op::Compact(_) | Op::Register(_) | Op::SetSettings(_) => false,
     }
@@ -162,9 +165,8 @@ pub fn changes_data(op: &Op) -> bool {
 fn may_share(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => true,
-        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
-            true
-        }
+        Op::LeaseGrant(_) | Op::LeaseCheckpoint(_) => true,
+        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
         Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_) => false,
     }
 }
@@ -182,7 +184,7 @@ fn can_outgrow_request(op: &Op) -> bool {
         Op::Put(request) => request.ignore_value,
         Op::DeleteRange(request) => !request.range_end.is_empty(),
         Op::Txn(request) => txn_can_outgrow_request(request),
-        Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
+        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
         _ => false,
     }
 }

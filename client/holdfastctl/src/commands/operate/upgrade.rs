@@ -41,7 +41,7 @@ const CHECKS: [(Topic, &str, &str); 4] = [
 ];
 
 /// The features that each release has added. They do not prevent going back to that release.
-const FEATURES_BY_RELEASE: [((u32, u32), &[&str]); 3] = [
+const FEATURES_BY_RELEASE: [((u32, u32), &[&str]); 4] = [
     (
         (0, 1),
         &[
@@ -58,6 +58,7 @@ const FEATURES_BY_RELEASE: [((u32, u32), &[&str]); 3] = [
     ),
     ((0, 2), &["rights"]),
     ((0, 3), &["stale-rights"]),
+    ((0, 4), &["guards"]),
 ];
 
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -292,6 +293,7 @@ mod tests {
         assert!(!can_go("0.2.1", "0.1.0", &enabled));
         assert!(can_go("0.3.0", "0.2.0", &enabled));
         assert!(!can_go("0.3.0", "0.2.0", &["stale-rights".to_owned()]));
+        assert!(!can_go("0.4.0", "0.3.0", &["guards".to_owned()]));
         for wrong in ["", "1", "1.x", "1.2.3.4", "latest"] {
             assert!(Version::parse(wrong).is_err(), "{wrong}");
         }

@@ -28,6 +28,9 @@ pub const RIGHTS: &str = "rights";
 /// The feature that allows a keyspace to serve with last-known rights. An older node would drop that setting with its
 /// next change of the keyspace, and would not confirm revocations.
 pub const STALE_RIGHTS: &str = "stale-rights";
+/// The feature that allows the commands and records with which release 0.4 guards data. An older node would stop at
+/// such a command, or drop such a record.
+pub const GUARDS: &str = "guards";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -56,6 +59,10 @@ pub const ALL: &[(&str, &str)] = &[
         STALE_RIGHTS,
         "a keyspace that is cut off can serve with the rights that it last knew",
     ),
+    (
+        GUARDS,
+        "the safeguards that all nodes must know are in force",
+    ),
 ];
 
 /// The state machine version of the last release without the feature `restore`.
@@ -73,8 +80,10 @@ pub fn known() -> Vec<String> {
 
 /// Returns the highest state machine version that the enabled features allow.
 pub fn state_version(roster: &Roster) -> u32 {
-    if roster.has_feature(REVISION_TIMES) {
+    if roster.has_feature(GUARDS) {
         holdfast_mvcc::VERSION
+    } else if roster.has_feature(REVISION_TIMES) {
+        holdfast_mvcc::TIMES
     } else if roster.has_feature(RESTORE) {
         holdfast_mvcc::RESTORE
     } else {

@@ -22,6 +22,30 @@ fn one_foreign_key_among_many_former_ones_protects_a_lease() {
     });
 }
 
+#[test]
+fn a_revocation_never_deletes_a_forbidden_key_that_is_attached_at_the_same_moment() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |_| {}).await;
+        let ann = through(&cluster, 1, "ann").await;
+        for round in 0..100 {
+            let (lease, key) = (
+                root.lease_grant(600).await.unwrap().id,
+                format!("b/{round}"),
+            );
+            let put = Put::new(key.clone(), "").lease(lease);
+            let attach = async { root.txn().and_then([put]).await };
+            let revoke = async { ann.lease_revoke(lease).await };
+            let (attached, revoked) = tokio::join!(attach, revoke);
+            if attached.is_ok() {
+                assert_denied(revoked);
+                assert_eq!(root.get(key).await.unwrap().count, 1);
+            } else {
+                revoked.unwrap();
+            }
+        }
+    });
+}
+
 mod slow {
     use holdfast_proto::v3lockpb::LockRequest;
 

@@ -484,6 +484,18 @@ impl Model {
             }
             Some(Op::LeaseGrant(request)) => work.grant(index, request),
             Some(Op::LeaseRevoke(request)) => work.revoke(request.id),
+            Some(Op::LeaseRevokeWithin(request)) => {
+                let is_allowed = |key: &Bytes| {
+                    let mut ranges = request.ranges.iter();
+                    ranges.any(|it| it.start <= key && it.end.as_ref().is_none_or(|end| key < end))
+                };
+                let mut attached = before.values().filter(|kv| kv.lease == request.id);
+                if attached.all(|kv| is_allowed(&kv.key)) {
+                    work.revoke(request.id)
+                } else {
+                    Err(Kind::PermissionDenied)
+                }
+            }
             Some(Op::LeaseExpire(request)) => match work.leases.get(&request.id) {
                 Some(lease) if lease.granted_at == request.granted_at => work.revoke(request.id),
                 _ => Err(Kind::LeaseNotFound),
