@@ -53,8 +53,8 @@ impl Admin<'_> {
         Ok(self.client.run(request).await?.keyspace.unwrap_or_default())
     }
 
-    /// Permanently drops a keyspace with all its data. `confirm` must repeat the name. A keyspace that was ever written
-    /// to is only dropped with `force`.
+    /// Permanently drops a keyspace with all its data, and ends the permissions and rights that name it. `confirm` must
+    /// repeat the name. A keyspace that was ever written to is only dropped with `force`.
     ///
     /// Returns the nodes that have not learned of the drop and may still serve the keyspace. The list is empty unless a
     /// quorum of the keyspace's nodes is unreachable. The name cannot be reused until they have learned of the drop.
@@ -63,8 +63,20 @@ impl Admin<'_> {
             name: name.to_owned(),
             confirm: confirm.to_owned(),
             force,
+            keep_rights: false,
         };
         Ok(self.client.run(request).await?.not_heard_by)
+    }
+
+    /// Drops a keyspace that a restore has left half loaded. The permissions and rights that name it stay.
+    pub async fn drop_half_loaded(self, name: &str) -> Result<()> {
+        let request = DropKeyspaceRequest {
+            name: name.to_owned(),
+            confirm: name.to_owned(),
+            force: true,
+            keep_rights: true,
+        };
+        self.client.run(request).await.map(drop)
     }
 
     /// Returns the recent placement decisions and their results, oldest first, for one keyspace or for all.

@@ -235,6 +235,7 @@ impl Keyspaces for KeyspacesService {
             name,
             confirm,
             force,
+            keep_rights,
         } = request.into_inner();
         if name == holdfast_keyspace::SYSTEM {
             return Err(status::reserved_keyspace(&name));
@@ -250,7 +251,11 @@ impl Keyspaces for KeyspacesService {
         if !force {
             self.check_unused(&name, deadline).await?;
         }
-        let dropped = self.registry.drop_keyspace(&name, deadline).await;
+        let dropped = if keep_rights {
+            self.registry.drop_keyspace(&name, deadline).await
+        } else {
+            self.registry.drop_with_rights(&name, deadline).await
+        };
         let keyspace = dropped.map_err(status::registry)?;
         tracing::info!(
             keyspace = name,

@@ -3,6 +3,7 @@
 mod audit;
 mod default_keyspaces;
 mod empty_founder;
+mod ended_rights;
 mod floods;
 mod leases;
 mod limits;

@@ -67,13 +67,7 @@ impl Recorder for Remote {
     }
 
     fn drop_keyspace(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            self.client
-                .admin()
-                .drop_keyspace(&name, &name, true)
-                .await
-                .map(drop)
-        })
+        Box::pin(async move { self.client.admin().drop_half_loaded(&name).await })
     }
 
     fn create_keyspace(

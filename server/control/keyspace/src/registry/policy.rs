@@ -11,7 +11,9 @@
 use std::time::Instant;
 
 use holdfast_consensus::group::Group;
-use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, registry::PolicyRecord};
+use holdfast_proto::{
+    etcdserverpb::RangeRequest, mvccpb::KeyValue, registry::PolicyRecord, v1::Keyspace,
+};
 use prost::Message;
 
 use super::{Registry, revocations::REVOCATION};
@@ -39,6 +41,23 @@ fn decode(mut kv: KeyValue) -> Result<PolicyRecord, ReadError> {
         kv.value = kv.value.slice(1..);
     }
     records::decode(&kv)
+}
+
+/// Removes all permissions and rights that name a keyspace. Returns whether there were any.
+///
+/// A user's default keyspace stays. It grants nothing, and without it the user's requests would silently go to
+/// `default`.
+fn end_rights(record: &mut PolicyRecord, keyspace: &str) -> bool {
+    let mut ended = 0;
+    for role in record.roles.values_mut() {
+        let permissions = role
+            .permissions
+            .extract_if(.., |it| it.keyspace == keyspace);
+        let rights = role.rights.extract_if(.., |it| it.keyspace == keyspace);
+        ended += permissions.count() + rights.count();
+    }
+    record.revision += u64::from(ended > 0);
+    ended > 0
 }
 
 /// What the local replica of `system` has about users and roles, at one revision.
@@ -110,6 +129,32 @@ impl Registry {
         success.extend(self.revocation().filter(|_| is_revocation));
         let change = records::conditional(vec![records::unchanged(POLICY, read_at)], success);
         self.changed(change, deadline).await
+    }
+
+    /// Like [`Self::drop_keyspace`], but the same transaction ends the permissions and rights that name the keyspace. So
+    /// a later keyspace with this name inherits none.
+    pub async fn drop_with_rights(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<Keyspace, ChangeError> {
+        loop {
+            let contents = self.read(deadline).await?;
+            let keyspace = contents.keyspaces.get(name);
+            let keyspace = keyspace.ok_or_else(|| ChangeError::Unknown(name.to_owned()))?;
+            let system = self.system().ok_or(ChangeError::NotRunning)?;
+            let (mut policy, read_at) = Self::policy_after(&system, 0)?.unwrap_or_default();
+            let mut change = records::drop(&contents, keyspace);
+            change.compare.push(records::unchanged(POLICY, read_at));
+            if end_rights(&mut policy, name) {
+                change.success.push(records::put(POLICY, encode(&policy)));
+                let revocation = self.revocation().filter(|_| policy.is_enabled);
+                change.success.extend(revocation);
+            }
+            if self.changed(change, deadline).await? {
+                return Ok(keyspace.clone());
+            }
+        }
     }
 }
 

@@ -138,7 +138,7 @@ mod slow {
             root.drop_keyspace("orders", "orders", true).await.unwrap();
             for node in nodes {
                 let ann = through(&cluster, node, "ann").await;
-                until_error("does not exist", async || ann.put("a/1", "v").await).await;
+                until_error("permission denied", async || ann.put("a/1", "v").await).await;
             }
             assert_eq!(count(&root, "a/").await, 0);
         });
