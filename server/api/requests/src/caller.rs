@@ -19,6 +19,7 @@ mod excuses;
 mod gate;
 mod identity;
 mod methods;
+mod observers;
 mod policies;
 mod retry_id;
 mod root_password;

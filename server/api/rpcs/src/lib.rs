@@ -62,8 +62,11 @@ pub enum Who {
     /// A user with the role `root`. The node's copy of the auth policy may be stale, so the call works without a
     /// quorum.
     RootObserver,
-    /// A user with the role `root`. The node's copy of the auth policy may be stale, but only while no quorum is
-    /// available. So the data can still be backed up after the loss of the quorum.
+    /// A user with the role `root`. Only the user `root` may use a stale copy of the auth policy, so that it can read
+    /// the cluster's records without a quorum. Any other user may have been deleted, or have lost its role.
+    Inspector,
+    /// Like [`Self::Inspector`], but even the user `root` may use a stale copy only while no quorum is available. So
+    /// the data can still be backed up after the loss of the quorum.
     Rescuer,
     /// Any caller, and no quorum is needed. The gate applies this to `AuthStatus` from etcd 3.7 on, and to `MemberList`
     /// through the JSON gateway, where an unauthenticated caller learns only the addresses of the nodes.
@@ -73,7 +76,10 @@ pub enum Who {
 impl Who {
     /// Returns whether a caller needs the role `root`, or one of the method's rights.
     pub fn is_privileged(self) -> bool {
-        matches!(self, Self::Root | Self::RootObserver | Self::Rescuer)
+        matches!(
+            self,
+            Self::Root | Self::RootObserver | Self::Inspector | Self::Rescuer
+        )
     }
 }
 

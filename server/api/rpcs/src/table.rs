@@ -13,7 +13,7 @@ use crate::{
     Rights, Rpc,
     Span::{self, Brief, Lasting},
     When::{self, AsTxn, InBatches, Never, NoReplica, NotRestoredHere, Unserved},
-    Who::{self, Anyone, Observer, Rescuer, Root, RootObserver, User, Watcher},
+    Who::{self, Anyone, Inspector, Observer, Rescuer, Root, RootObserver, User, Watcher},
 };
 
 const fn row(
@@ -173,7 +173,7 @@ pub const fn declared(rpc: Rpc) -> Declaration {
         Rpc::MembershipJoin           => row(Anyone,       NONE,    Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipListMembers    => row(Observer,     NONE,    Status, LOCAL, Unary, Brief, &[]),
         Rpc::MembershipListFeatures   => row(Observer,     NONE,    Status, LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipListEvents     => row(RootObserver, MONITOR, Status, LOCAL, Unary, Brief, &["holdfast/report/events"]),
+        Rpc::MembershipListEvents     => row(Inspector,    MONITOR, Status, LOCAL, Unary, Brief, &["holdfast/report/events"]),
         Rpc::MembershipAddMember      => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipDrainMember    => row(Root,         OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipRemoveMember   => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
@@ -193,11 +193,11 @@ pub const fn declared(rpc: Rpc) -> Declaration {
         Rpc::MonitorSizes =>
             row(User,         BACKUP,  Read,   forward(Unserved, Small), Unary,    Brief,   &["holdfast/sizes"]),
         Rpc::MonitorClients =>
-            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/clients"]),
+            row(Inspector,    MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/clients"]),
         Rpc::MonitorListIncidents =>
-            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incidents"]),
+            row(Inspector,    MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incidents"]),
         Rpc::MonitorGetIncident =>
-            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incident"]),
+            row(Inspector,    MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incident"]),
         Rpc::MonitorAddNote =>
             row(Root,         OPERATE, Admin,  LOCAL,                    Unary,    Brief,   &["holdfast/note"]),
         Rpc::MonitorRecordDrill =>

@@ -19,7 +19,7 @@ use holdfast_access::{
 };
 use holdfast_keyspace::DEFAULT;
 use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, KEYSPACE, TOKEN};
-use holdfast_rpcs::{Rpc, Who, declared};
+use holdfast_rpcs::{Rpc, Span, Who, declared};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
 use tonic::{Status, body::Body};
 
@@ -27,6 +27,7 @@ use super::{
     Access, Caller, Excuses, Origin,
     audited::Audited,
     methods::{self, Method},
+    observers::while_user,
     valve,
 };
 use crate::status;
@@ -175,7 +176,13 @@ impl Access {
             Ok(()) => {
                 drop(closed);
                 self.attach(port, &caller, &mut head);
-                serve(Request::from_parts(head, body)).await
+                let response = serve(Request::from_parts(head, body)).await;
+                if method.1 == Who::Observer && declared(method.0).span == Span::Lasting {
+                    let policies = self.policies.changes();
+                    response.map(|body| A::from(while_user(Body::new(body), caller, policies)))
+                } else {
+                    response
+                }
             }
             Err(refusal) => {
                 // Drop the body before socket reads resume, so that no more of the body is buffered.
@@ -277,7 +284,9 @@ impl Access {
     ) -> (Claim<'a>, Result<(), Status>) {
         let confirmed = match who {
             Who::Anyone => Ok(()),
-            Who::Observer | Who::RootObserver | Who::Seeker => self.policies.confirm_any().await,
+            Who::Observer | Who::RootObserver | Who::Inspector | Who::Seeker => {
+                self.policies.confirm_any().await
+            }
             Who::Rescuer => self.policies.confirm_if_possible().await,
             Who::Watcher | Who::User => self.policies.confirm_for(claim.keyspace()).await,
             Who::Root => self.policies.confirm().await,
@@ -291,6 +300,12 @@ impl Access {
             let known = self.claim(port, &self.policies.known(), claim.named, headers);
             return (known, confirmed);
         }
+        let is_fresh_enough = if matches!(who, Who::Inspector | Who::Rescuer) {
+            let identity = self.identify(port, &self.policies.known(), headers);
+            Box::pin(self.policies.confirm_unless_root(&identity)).await
+        } else {
+            Ok(())
+        };
         let (rights, confirmed_for) = (declared(rpc).rights, claim.of_user.clone());
         let decided = self.policies.decide(|policy| {
             claim = self.claim(port, policy, claim.named, headers);
@@ -302,7 +317,7 @@ impl Access {
                 Who::User => policy.check(identity, |it| {
                     keyspace == DEFAULT || it.reaches(keyspace) || it.has_right(rights, keyspace)
                 }),
-                Who::Root | Who::RootObserver | Who::Rescuer => {
+                Who::Root | Who::RootObserver | Who::Inspector | Who::Rescuer => {
                     policy.check_right(identity, rights, keyspace)
                 }
             }
@@ -318,7 +333,7 @@ impl Access {
         }
         match who {
             Who::Watcher | Who::Seeker => (claim, Ok(())),
-            _ => (claim, decided.map_err(status::refused)),
+            _ => (claim, decided.map_err(status::refused).and(is_fresh_enough)),
         }
     }
 

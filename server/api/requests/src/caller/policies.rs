@@ -3,8 +3,8 @@
 //! - A refusal is checked again against the latest policy. So a grant works on every node as soon as it is
 //!   acknowledged.
 //! - A request for data is allowed only by a copy that is at most `auth.staleness_max_ms` old. This bounds how long a
-//!   revoked permission can still work. A snapshot is exempt, and so is a keyspace that has chosen to serve with
-//!   last-known rights (`last_known.rs`).
+//!   revoked permission can still work. The snapshots of the user `root` are exempt, and so is a keyspace that has
+//!   chosen to serve with last-known rights (`last_known.rs`).
 //! - A restart does not restore a right if this node has already enforced its revocation (`floor.rs`).
 //! - A node that has been without a quorum for some time does not wait for one.
 //! - A cluster that has never used authentication has no overhead, and its requests need no quorum of `system`.
@@ -21,7 +21,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use holdfast_access::{Change, Identity, Policy, Refusal, is_revocation};
+use holdfast_access::{Change, Identity, Policy, ROOT, Refusal, is_revocation};
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_keyspace::{ChangeError, Registry, roster::features};
@@ -39,7 +39,7 @@ use crate::{limits, status};
 /// written.
 #[derive(Clone, Default)]
 pub struct Stored {
-    policy: Arc<Policy>,
+    pub(super) policy: Arc<Policy>,
     written_at: i64,
 }
 
@@ -298,6 +298,15 @@ impl Policies {
             return Ok(());
         }
         confirmed
+    }
+
+    /// Like [`Self::confirm`], but needs no quorum for the user `root`. No change that this node has missed can have
+    /// deleted that user, or taken its role.
+    pub(crate) async fn confirm_unless_root(&self, identity: &Identity) -> Result<(), Status> {
+        match identity.user() {
+            Some(user) if **user != *ROOT && self.known().is_enabled() => self.confirm().await,
+            _ => Ok(()),
+        }
     }
 
     async fn is_known_to_be_enabled(&self) -> bool {
