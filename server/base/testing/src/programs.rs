@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     sync::{Mutex, PoisonError},
 };
@@ -23,8 +23,15 @@ const SET_BY_CARGO: [&str; 6] = [
 ///
 /// The first call for a name runs cargo. After `cargo test --workspace`, that takes a fraction of a second. Use this
 /// only in integration tests and benchmarks: cargo builds a package's own program for those, but not for unit tests.
+///
+/// `HOLDFAST_TEST_PROGRAMS` names a folder with other builds, from the repository's root: release builds for a
+/// measurement, or the last release, to see a new test fail.
 pub fn program(name: &str) -> PathBuf {
     static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if let Some(folder) = env::var_os("HOLDFAST_TEST_PROGRAMS") {
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        return repository.join(folder).join(name);
+    }
     // The path of the test executable is TARGET/PROFILE/build/PACKAGE/HASH/out/TEST.
     let test = env::current_exe().expect("the test has a path");
     let directory = test.ancestors().nth(5).expect("the test is in build/");

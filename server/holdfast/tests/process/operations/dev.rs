@@ -12,7 +12,7 @@ use holdfast_client::Client;
 use holdfast_testing::{ports::free_ports, program};
 use serde_json::Value;
 
-use crate::harness::{PATIENCE, Workdir, repository, signal, until};
+use crate::harness::{PATIENCE, Workdir, signal, until};
 
 /// A program in its own process group, which is killed when this is dropped.
 pub struct Running(pub Child);
@@ -55,15 +55,10 @@ pub fn local(port: u16) -> SocketAddr {
 }
 
 /// Builds a command of one of the workspace's programs. `|` stands for a space within a word.
-///
-/// For a measurement, `HOLDFAST_TEST_PROGRAMS` names a folder with release builds.
 pub fn command(dir: &Path, endpoints: &[String], line: &str) -> Command {
     let mut words = line.split(' ').map(|word| word.replace('|', " "));
     let name = words.next().unwrap();
-    let mut command = Command::new(match std::env::var_os("HOLDFAST_TEST_PROGRAMS") {
-        Some(folder) => repository().join(folder).join(name),
-        None => program(&name),
-    });
+    let mut command = Command::new(program(&name));
     command
         .args(words)
         .current_dir(dir)
