@@ -95,8 +95,12 @@ impl Ledger {
     }
 }
 
+/// The copies that a restore loads or keeps have the settings of their keyspace, but no application depends on them.
 fn has_objective(keyspace: &Keyspace) -> bool {
-    let settings = keyspace.settings.as_ref();
+    let settings = keyspace
+        .settings
+        .as_ref()
+        .filter(|_| keyspace.is_backed_up());
     settings.is_some_and(|it| it.availability_ppm > 0 || it.latency.is_some())
 }
 
@@ -164,7 +168,7 @@ impl Monitor {
             &REQUESTS.list(registry, &format!("{first_day:06}"))?,
             now_ms,
         );
-        let keyspaces = contents.keyspaces.values();
+        let keyspaces = contents.keyspaces.values().filter(|it| has_objective(it));
         Ok(BudgetsResponse {
             budgets: keyspaces.flat_map(|it| budgets(it, &sums)).collect(),
             days: limits::BUDGET_DAYS,
@@ -290,6 +294,24 @@ mod tests {
             ..Default::default()
         };
         budgets(&keyspace, &sum(records, NOW_MS))
+    }
+
+    #[test]
+    fn the_copies_of_a_restore_have_no_objective() {
+        let mut serving = Keyspace::default();
+        serving.settings.get_or_insert_default().availability_ppm = 999_000;
+        let kept = Keyspace {
+            kept_from: "orders".into(),
+            ..serving.clone()
+        };
+        let staged = Keyspace {
+            is_staged: true,
+            ..serving.clone()
+        };
+        assert_eq!(
+            [&serving, &kept, &staged].map(has_objective),
+            [true, false, false]
+        );
     }
 
     #[test]
