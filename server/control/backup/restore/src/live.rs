@@ -85,6 +85,11 @@ pub(crate) fn origin(history: &str, revision: i64) -> String {
     format!("revision {revision} of history {history}")
 }
 
+/// Like [`origin`], for a keyspace that an undo restores from the kept keyspace `name`.
+pub(crate) fn origin_of_undo(name: &str) -> String {
+    format!("the kept keyspace {name}")
+}
+
 /// Returns whether an [`origin`] names the last revision of a history. Older versions wrote no number then.
 pub(crate) fn is_end_of(origin: &str, history: &str, last_revision: i64) -> bool {
     origin == self::origin(history, last_revision)

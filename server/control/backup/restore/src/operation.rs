@@ -292,9 +292,7 @@ async fn read<C: Recorder>(
         Origin::File { survey, path } => wording::of_file(path, &survey.backup, request),
         Origin::Kept { names, .. } => {
             undo = record::undo(names, log, live)?;
-            let new = wording::of_undo(names, &undo.kept, request);
-            record::check_not_undone(log, &new, live)?;
-            new
+            wording::of_undo(names, &undo.kept, request)
         }
     };
     new.began_ms = live.now_ms;
@@ -321,7 +319,10 @@ async fn read<C: Recorder>(
             })?
         }
         (Origin::File { survey, .. }, _) => survey,
-        (Origin::Kept { open, .. }, _) => survey::of_kept(&undo.kept, live, open, progress).await?,
+        (Origin::Kept { open, .. }, _) => {
+            undo.leave_out_done(log, live, repeated.is_some())?;
+            survey::of_kept(&undo.kept, live, open, progress).await?
+        }
     };
     survey.backup.left_out.extend(undo.left_out);
     let Some(earlier) = repeated else {

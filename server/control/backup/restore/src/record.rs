@@ -12,6 +12,7 @@
 //!   so no interruption can make the record and the registry disagree.
 //! - A keyspace is the target of at most one unfinished restore.
 
+mod undo;
 pub(crate) mod wording;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use holdfast_proto::v1::{
 };
 use prost::Message;
 
+pub(crate) use self::undo::{Undo, undo};
 use crate::{Addition, Error, Live, LiveKeyspace, Plan, Request, limits};
 
 fn former_group(step: &Step) -> u64 {
@@ -95,26 +97,6 @@ pub(crate) fn repeated<'a>(
             && old.request == new.request
             && (old.at_ms == new.at_ms || is_same_age)
     })
-}
-
-/// Refuses to repeat an undo whose keyspaces are still in place. A repeat would only discard the writes since the undo.
-pub(crate) fn check_not_undone(
-    log: &RestoreLog,
-    undo: &RestoreRecord,
-    live: &Live,
-) -> Result<(), Error> {
-    // Only the last run of this undo counts. If it was interrupted, the repeated command continues it.
-    let last = log.restores.iter().rfind(|old| old.request == undo.request);
-    let is_in_place = |old: &&RestoreRecord| {
-        old.state() == State::Done && old.steps.iter().all(|it| is_done(it, live))
-    };
-    match last.filter(is_in_place) {
-        None => Ok(()),
-        Some(old) => Err(Error::Refused(format!(
-            "this undo was already done, as restore {}; nothing was changed",
-            old.id
-        ))),
-    }
 }
 
 /// Returns the restores that conflict with `new`. They must end before it can begin.
@@ -331,60 +313,6 @@ pub(crate) fn empty_again(
         return Some(former);
     }
     leftover.settings.clone()
-}
-
-/// The keyspaces that the argument of `--undo` selects.
-#[derive(Debug, Default)]
-pub(crate) struct Undo {
-    /// The kept keyspaces that the undo restores.
-    pub kept: Vec<String>,
-    /// The restored keyspaces that the undo leaves unchanged, each with the reason.
-    pub left_out: Vec<(String, String)>,
-}
-
-/// Resolves the argument of `--undo`: the id of a restore, or names of kept keyspaces.
-pub(crate) fn undo(names: &[String], log: &RestoreLog, live: &Live) -> Result<Undo, Error> {
-    let mut undo = Undo::default();
-    // The name of a kept keyspace is never a number, so a number is the id of a restore.
-    let Ok(id) = names.join(",").parse::<u64>() else {
-        undo.kept = names.to_vec();
-        return Ok(undo);
-    };
-    let Some(record) = log.restores.iter().find(|it| it.id == id) else {
-        return Err(Error::Refused(format!(
-            "this node has no record of a restore {id}; --undo also takes the kept keyspaces that `holdfastctl status` names"
-        )));
-    };
-    let mut lost = Vec::new();
-    for step in &record.steps {
-        match former(step, live) {
-            Some(kept) if kept.is_kept() => undo.kept.push(kept.name.clone()),
-            None if !step.kept_as.is_empty() => lost.push(&step.kept_as),
-            None if is_done(step, live) => {
-                let why = format!("restore {id} has kept no earlier data of it");
-                undo.left_out.push((step.target.clone(), why));
-            }
-            // This keyspace's step of the restore has not run.
-            _ => {}
-        }
-    }
-    if undo.kept.is_empty() {
-        let hint = if record.is_unfinished() {
-            "; --give-up ends it"
-        } else {
-            ""
-        };
-        return Err(Error::Refused(format!(
-            "restore {id} has no kept keyspace to bring back{hint}"
-        )));
-    }
-    if !lost.is_empty() {
-        return Err(Error::Refused(format!(
-            "restore {id} cannot be undone as a whole, because {lost:?} no longer exist; --undo {} brings back the others",
-            undo.kept.join(",")
-        )));
-    }
-    Ok(undo)
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ pub async fn of_kept(
             target: record.kept_from.clone(),
             contents,
             source: Some(survey.sources.len()),
-            origin: "this cluster, as a restore has kept it".to_owned(),
+            origin: crate::live::origin_of_undo(name),
             settings: record.settings.clone().unwrap_or_default(),
             is_kept: true,
             ..Saved::default()

@@ -33,6 +33,27 @@ fn a_repeated_undo_keeps_the_writes_after_the_first() {
 }
 
 #[test]
+fn the_undo_of_the_rest_keeps_the_writes_after_the_undo_of_one_keyspace() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        try_ctl(&cluster, "keyspace create orders").await.unwrap();
+        let orders = client.keyspace("orders").unwrap();
+        put(&orders, "a", "1").await;
+        put(&client, "a", "1").await;
+        ctl(&cluster, "snapshot save old --all").await;
+        put(&client, "b", "1").await;
+        ctl(&cluster, "snapshot restore old --replace").await;
+        ctl(&cluster, "restore --undo default-replaced-2").await;
+        put(&client, "c", "1").await;
+        let rest = try_ctl(&cluster, "restore --undo 1").await.unwrap();
+        assert_eq!(rest["left_out"][0], "default");
+        assert_eq!(rest["keyspaces"][0]["keyspace"], "orders");
+        assert_eq!(pairs(&client).await, ["a=1", "b=1", "c=1"]);
+    });
+}
+
+#[test]
 fn a_lock_that_was_taken_after_the_backup_stays_taken() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |_| {}).await;

@@ -136,6 +136,32 @@ fn an_undo_takes_all_that_its_restore_has_kept_or_refuses() {
 }
 
 #[test]
+fn a_kept_keyspace_comes_back_once_however_it_is_named() {
+    let (log, mut live) = begun();
+    replace(&mut live, "a", 3);
+    replace(&mut live, "b", 4);
+    let pending = |argument: &str, live: &Live, is_repeat| {
+        let names = Vec::from_iter(argument.split(',').map(str::to_owned));
+        let mut undo = undo(&names, &log, live).ok()?;
+        undo.leave_out_done(&log, live, is_repeat).ok()?;
+        Some(undo.kept.join(","))
+    };
+    add(&mut live, "a", 20).record.restored_from = crate::live::origin_of_undo("a-replaced-3");
+    for argument in ["1", "a-replaced-3,b-replaced-4", "b-replaced-4"] {
+        assert_eq!(pending(argument, &live, false).unwrap(), "b-replaced-4");
+    }
+    assert_eq!(pending("a-replaced-3", &live, false), None);
+
+    add(&mut live, "b", 21).record.restored_from = crate::live::origin_of_undo("b-replaced-4");
+    assert_eq!(pending("1", &live, false), None);
+    assert_eq!(pending("1", &live, true).unwrap(), "");
+
+    add(&mut live, "b", 22).record.restored_from = "a later backup".into();
+    assert_eq!(pending("1", &live, false), None);
+    assert!(pending("b-replaced-4", &live, false).is_some());
+}
+
+#[test]
 fn an_undo_leaves_alone_what_a_later_restore_has_replaced() {
     let (mut log, mut live) = begun();
     replace(&mut live, "a", 3);
