@@ -69,6 +69,9 @@ pub const PLACEMENT_RECORDS_MAX: usize = 1000;
 
 /// Revisions that a restore skips above those of the replaced keyspace, to cover its writes until it stops.
 pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
+/// Elections of a group, after which its terms reach those of the next group. That takes 115 days at one election per
+/// second. Beyond: the term of its keyspace can fall at the next restore.
+pub const TERMS_PER_GROUP: u64 = 10_000_000;
 /// Longest wait of a restore for its group to start on this node. At the bound: the client tries again, so the timeout
 /// need not adapt.
 pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -147,6 +147,13 @@ impl Registry {
         Some(contents.keyspaces.contains_key(name) || name == SYSTEM)
     }
 
+    /// Returns whether the local registry says that a keyspace was created under the name of a dropped one.
+    pub fn reuses_name(&self, name: &str) -> bool {
+        let contents = self.known().unwrap_or_default();
+        let keyspace = contents.keyspaces.get(name);
+        keyspace.is_some_and(|it| it.first_revision > 0)
+    }
+
     /// Reads the registry linearizably.
     pub async fn read(&self, deadline: Instant) -> Result<Arc<Contents>, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;

@@ -1,4 +1,5 @@
-//! Chooses the revision at which a keyspace continues after a restore, a recovery or a move from another store.
+//! Chooses the revision and the term at which a keyspace continues after a restore, a recovery or a move from
+//! another store.
 //!
 //! The last revision of a lost keyspace is unknown. So all clusters share one upper bound, the *revision clock*. It
 //! advances by 100,000 revisions per second, from the start of 2024.
@@ -13,7 +14,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::limits::RESTORE_REVISION_MARGIN;
+use holdfast_consensus::raft::GroupId;
+
+use crate::limits::{RESTORE_REVISION_MARGIN, TERMS_PER_GROUP};
 
 const PER_SECOND: i64 = 100_000;
 /// 2024-01-01, in microseconds since 1970.
@@ -23,6 +26,14 @@ const LIMIT: i64 = 100_000_000_000_000;
 /// The revisions below [`LIMIT`] that a restore or recovery tries to leave free for later writes. It applies only if
 /// the new revision cannot be derived from the time.
 const HEADROOM_BELOW_LIMIT: i64 = 1_000_000_000_000;
+
+/// Returns the Raft term above which a group begins if it takes over the name of an earlier group.
+///
+/// Clients such as Patroni discard an answer whose term is lower than one that they have seen from the same cluster.
+/// Group ids only rise, so this term is above those of all earlier groups, also of one that no longer answers.
+pub fn first_term(group: GroupId) -> u64 {
+    group * TERMS_PER_GROUP
+}
 
 /// The revision clock at one moment: a time-based upper bound for the revision of any keyspace.
 #[derive(Clone, Copy, Debug)]

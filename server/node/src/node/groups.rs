@@ -9,10 +9,11 @@ use holdfast_consensus::{
     group::{Group, GroupLimits, Raising, Retention, WriteBudget, keep_log_within},
     raft::{
         EntryBudget, GroupId, NodeId, Parts, PeerTransport, RaftGroup, SnapshotRate, Tuning, Voter,
+        found_after,
     },
 };
 use holdfast_host::Cause;
-use holdfast_keyspace::{Assignment, SYSTEM_GROUP};
+use holdfast_keyspace::{Assignment, SYSTEM_GROUP, revisions::first_term};
 use holdfast_proto::command::Settings;
 use holdfast_store::state::{Database, StateStore};
 use holdfast_wal::Log;
@@ -174,6 +175,11 @@ impl Inner {
         }
         let permit = surroundings.starting.acquire().await;
         let _permit = permit.expect("the semaphore is never closed");
+        let is_successor = restored_revision > 0 || self.context.registry.reuses_name(&keyspace);
+        let (me, founders) = (config.node.id, self.voters(&voters));
+        let is_founded = is_successor
+            && voters.contains(&me)
+            && found_after(first_term(id), &log, &store, me, founders).await?;
         let transport: Arc<dyn PeerTransport> = self.transport.clone();
         let raft = RaftGroup::start(Parts {
             group_id: id,
@@ -239,7 +245,7 @@ impl Inner {
             group.raft().shared().mark_as_kept();
         }
         self.context.registry.configure_new(&group);
-        if let Err(e) = self.take_part(&group, &voters).await {
+        if let Err(e) = self.take_part(&group, &voters, is_founded).await {
             // Stop the group here. It is not registered yet, so nothing else would stop it.
             raft.shutdown().await;
             raft.leave_log();
@@ -264,8 +270,13 @@ impl Inner {
     }
 
     /// Records that the node has taken part in its cluster, so that a later loss of data is detected. Then initializes
-    /// the group if this node is a founder.
-    async fn take_part(&self, group: &Group, voters: &[NodeId]) -> Result<(), RunError> {
+    /// the group if this node is a founder. `is_founded` says that this start has already written the first entry.
+    async fn take_part(
+        &self,
+        group: &Group,
+        voters: &[NodeId],
+        is_founded: bool,
+    ) -> Result<(), RunError> {
         let data = &self.context.data;
         if !data.identity().took_part {
             data.set_took_part()?;
@@ -273,6 +284,9 @@ impl Inner {
         // A node that joins later learns the voters from the existing members.
         if !voters.contains(&self.context.config.node.id) {
             return Ok(());
+        }
+        if is_founded {
+            return Ok(group.raft().begin_first_election().await?);
         }
         Ok(group.raft().initialize(self.voters(voters)).await?)
     }

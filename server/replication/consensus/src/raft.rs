@@ -26,6 +26,7 @@ mod election;
 pub(crate) mod election_wire;
 mod entry_hold;
 mod follower_commit;
+mod founding;
 mod inflow;
 mod install;
 mod lease_observer;
@@ -88,6 +89,7 @@ pub use self::{
     codec::DecodeError,
     committed::CommittedLog,
     config_change::MemberChange,
+    founding::found_after,
     inflow::EntryBudget,
     messages::MessageError,
     reconcile::purge_applied,

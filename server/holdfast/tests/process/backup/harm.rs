@@ -1,4 +1,4 @@
-//! A restore or a drop breaks no guarantee: no lock is freed early, no write is lost, and no revision is used twice.
+//! A restore or a drop breaks no guarantee: no lock is freed early, no write is lost, and no revision or term falls.
 
 use holdfast_client::Client;
 
@@ -84,6 +84,41 @@ fn a_keyspace_with_the_name_of_a_dropped_one_repeats_no_revision() {
                 .drop_keyspace("orders", "orders", true)
                 .await
                 .unwrap();
+        }
+    });
+}
+
+#[test]
+fn the_term_of_a_name_rises_with_each_group_that_takes_it_over() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        let orders = client.keyspace("orders").unwrap();
+        let mut seen = 0;
+        for line in [
+            "keyspace create orders",
+            "--keyspace orders snapshot restore old --replace",
+            "restore --undo 1",
+            "keyspace drop orders --confirm orders --force",
+            "keyspace create orders",
+            "keyspace drop orders --confirm orders --force",
+            "--keyspace orders snapshot restore old",
+        ] {
+            try_ctl(&cluster, line).await.unwrap();
+            if line.starts_with("keyspace drop") {
+                continue;
+            }
+            let term = orders
+                .put("a", "1")
+                .await
+                .unwrap()
+                .header
+                .unwrap()
+                .raft_term;
+            assert!(term > seen, "{line}: {term} after {seen}");
+            if std::mem::replace(&mut seen, term) == 0 {
+                ctl(&cluster, "--keyspace orders snapshot save old").await;
+            }
         }
     });
 }
