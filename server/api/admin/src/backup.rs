@@ -106,6 +106,7 @@ pub(crate) async fn restore(
     let Begun {
         keyspace,
         deletes_data,
+        replaced_revision,
     } = begun.map_err(not_restored)?;
     loading::check_space(service, asked, &keyspace).await?;
     until_over(names, &keyspace.name, deadline).await?;
@@ -121,6 +122,7 @@ pub(crate) async fn restore(
             String::new()
         },
         deletes_data,
+        replaced_revision,
     })
 }
 

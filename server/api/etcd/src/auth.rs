@@ -360,6 +360,10 @@ impl Auth for AuthService {
         request: Request<pb::AuthDisableRequest>,
     ) -> Reply<pb::AuthDisableResponse> {
         let header = self.change(&request, Change::Disable).await?;
+        let lifted = self
+            .registry
+            .lift_protections(deadline::of_step(request.metadata()));
+        lifted.await.map_err(status::registry)?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 

@@ -201,6 +201,16 @@ impl Replicas {
         if let Some(refusal) = is_elsewhere(&contents) {
             return Err(refusal);
         }
+        // Refuse at once. A request that waited could be served with the rights that it had without authentication.
+        if self
+            .keyspaces
+            .awaits_authentication(contents.keyspaces[name].group_id)
+        {
+            return Err(status::not_served(format_args!(
+                "keyspace {name:?} is from a backup with authentication, and serves once that is on; finish its \
+                 restore, or run `auth enable`; `auth disable` opens it to every client"
+            )));
+        }
         let started = self.started_group(name, deadline).await;
         started.ok_or_else(|| {
             if contents.keyspaces[name].restored_revision > 0 {

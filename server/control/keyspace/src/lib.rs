@@ -52,7 +52,7 @@ pub mod stale_rights;
 pub mod switches;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -120,13 +120,22 @@ struct Running {
     withdrawn: HashSet<GroupId>,
     /// Why no keyspace serves clients, while a new cluster waits for its first restore.
     held_because: Option<String>,
+    /// Restored groups whose backup had authentication on. They serve only while `is_authenticating`.
+    protected: BTreeSet<GroupId>,
+    /// Whether this node checks the permissions of its clients.
+    is_authenticating: bool,
 }
 
 impl Running {
+    fn awaits_authentication(&self, id: GroupId) -> bool {
+        !self.is_authenticating && self.protected.contains(&id)
+    }
+
     fn may_serve(&self, group: &Group) -> bool {
         let shared = group.raft().shared();
         let is_held = self.held_because.is_some() && group.id() != SYSTEM_GROUP;
-        !is_held && !shared.awaits_restore() && !shared.has_lost_its_name()
+        let is_closed = is_held || self.awaits_authentication(group.id());
+        !is_closed && !shared.awaits_restore() && !shared.has_lost_its_name()
     }
 }
 
@@ -269,6 +278,25 @@ impl Keyspaces {
     /// Returns why all keyspaces are hidden from clients, if they are.
     pub fn held_because(&self) -> Option<String> {
         self.running.read().held_because.clone()
+    }
+
+    fn protect(&self, groups: &BTreeSet<GroupId>) {
+        if self.running.read().protected != *groups {
+            self.running.write().protected.clone_from(groups);
+            self.announce(Changed::All);
+        }
+    }
+
+    fn set_authenticating(&self, is_on: bool) {
+        if std::mem::replace(&mut self.running.write().is_authenticating, is_on) != is_on {
+            self.announce(Changed::All);
+        }
+    }
+
+    /// Returns whether a restored group is hidden from clients, because its backup had authentication on and this node
+    /// has it off.
+    pub fn awaits_authentication(&self, id: GroupId) -> bool {
+        self.running.read().awaits_authentication(id)
     }
 
     /// Removes and returns a group that is about to stop permanently.

@@ -12,6 +12,7 @@
 //!   names/NAME               decimal number             a dropped keyspace had this name, and began at this revision
 //!   registry/members         Roster                     the members of the cluster
 //!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
+//!   registry/protected/ID    nothing                    a restored group that serves only with authentication
 //!   registry/switches/M/ZONE "off" or "on"              the kill switch of mechanism M; without ZONE, of the cluster
 //! ```
 //!
@@ -45,6 +46,7 @@ use holdfast_store::state::View;
 use holdfast_wal::DroppedGroups;
 use prost::Message;
 
+use self::backup::PROTECTED;
 use super::error::ReadError;
 use crate::{DEFAULT, DEFAULT_GROUP, Deletion, switches};
 
@@ -84,6 +86,8 @@ pub struct Contents {
     /// The groups whose automatic home zone was recorded more than once. The first record is a guess. Later ones are
     /// based on the origin of client writes.
     pub settled_homes: BTreeSet<GroupId>,
+    /// The restored groups that serve only while authentication is on.
+    pub(crate) protected: BTreeSet<GroupId>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
     pub(crate) switches: switches::Recorded,
@@ -228,6 +232,8 @@ impl Contents {
             let id = id.parse().map_err(no_number)?;
             let record: AlarmsRecord = decode(kv)?;
             self.alarms.insert(id, (record.alarms, kv.mod_revision));
+        } else if let Some(id) = key.strip_prefix(PROTECTED) {
+            self.protected.insert(id.parse().map_err(no_number)?);
         } else if let Some(name) = key.strip_prefix(SWITCHES) {
             let is_off = kv.value == switches::state_name(true);
             self.switches.insert(name.to_owned(), is_off);
@@ -445,6 +451,7 @@ pub(crate) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
         delete(home_of(id)),
         delete(compaction::key_of(id)),
         delete(alarms_of(id)),
+        delete(backup::protection_of(id)),
         ending(keyspace),
     ];
     // Record the name as used, except for a restore's temporary name, which is never used again.

@@ -111,6 +111,8 @@ impl Registry {
         if let Some((roster, _)) = &contents.roster {
             self.members.adopt(roster);
         }
+        // Not left to the reconciler: a client that has waited for this read must already find them closed.
+        self.keyspaces.protect(&contents.protected);
         self.keyspaces.unreconciled.lock().add(Changed::All);
         let contents = Arc::new(contents);
         Ok(last.insert(LastRead { replica, contents }).contents.clone())

@@ -176,9 +176,7 @@ fn undo(operation: &Operation) -> Option<String> {
 fn interrupted(operation: &Operation) -> Failure {
     let additions = &operation.plan.import.additions;
     if additions.contains(&Addition::Enable) {
-        warn(
-            "warning: authentication is still off, so every client can read and change the restored keys",
-        );
+        warn("the restored keyspaces serve no client until authentication is on");
     }
     if let Some(undo) = undo(operation) {
         warn(format_args!("to undo the finished part, run: {undo}"));

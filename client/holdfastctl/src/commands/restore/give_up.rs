@@ -17,7 +17,8 @@ pub(super) async fn run(global: &Global, id: u64, screen: &mut Screen) -> Result
     let outcome = outcome.map_err(|why| Failure::Stopped(Code::Failed, why.to_string()))?;
     if outcome.is_unprotected {
         warn(
-            "warning: authentication is still off, so every client can read and change the restored keys",
+            "warning: authentication was on in the backup, and is still off. Add the users with --users-only, or run \
+             `auth disable` to open the restored keyspaces to every client",
         );
     }
     let undo = outcome

@@ -158,8 +158,8 @@ impl Remote {
     }
 
     async fn revision(&self, keyspace: &str) -> Result<i64, Error> {
-        if !load::has_data(self, keyspace).await? {
-            return Ok(1);
+        if let Some(revision) = load::revision(self, keyspace).await? {
+            return Ok(revision);
         }
         let read = self
             .client
@@ -213,7 +213,7 @@ async fn send(client: &Client, request: RestoreRequest) -> Result<RestoreRespons
             Ok(RestoreResponse {
                 deletes_data: begin.replace,
                 begun: Some(client.admin().begin_restore(begin).await?),
-                staging_keyspace: String::new(),
+                ..RestoreResponse::default()
             })
         }
         answer => answer,

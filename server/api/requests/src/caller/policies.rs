@@ -189,6 +189,9 @@ impl Policies {
                 }
                 is_newer
             });
+            // The borrow keeps a concurrent refresh from reporting a newer policy first.
+            let stored = self.stored.borrow();
+            self.registry.set_authenticating(stored.policy.is_enabled());
         }
         self.read_at
             .fetch_max(revision.max(revoked_at), Ordering::AcqRel);

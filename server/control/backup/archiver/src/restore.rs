@@ -48,6 +48,8 @@ pub struct Begun {
     pub keyspace: Keyspace,
     /// Whether this request drops a keyspace that has data.
     pub deletes_data: bool,
+    /// The revision of the keyspace that is replaced. 0 if it has no data, and for a switch.
+    pub replaced_revision: i64,
 }
 
 /// The state of the keyspace that a restore replaces.
@@ -55,7 +57,8 @@ pub struct Begun {
 struct Replaced {
     /// The lowest revision at which the restored keyspace may continue.
     floor: i64,
-    has_data: bool,
+    /// `None` if the keyspace has no data.
+    revision: Option<i64>,
 }
 
 pub(super) async fn require_version(group: &Group, deadline: Instant) -> Result<(), RestoreError> {
@@ -111,19 +114,23 @@ impl Backups {
                 restored_from: request.origin.clone(),
                 ..place(name, settings(request, present), cluster, &contents)?
             };
-            if let Some(present) = present.filter(|_| may_stage && replaced.has_data) {
+            if let Some(present) = present.filter(|_| may_stage && replaced.revision.is_some()) {
                 keyspace = staged(keyspace, present, begin.backup_revision, &contents)?;
                 self.kept(request, present, &contents, deadline).await?;
             }
             let begun = Begun {
-                deletes_data: replaced.has_data && !keyspace.is_staged,
+                deletes_data: replaced.revision.is_some() && !keyspace.is_staged,
+                replaced_revision: replaced.revision.unwrap_or(0),
                 keyspace,
             };
             if begin.check_only {
                 return Ok(begun);
             }
             let keyspace = &begun.keyspace;
-            if registry.put_in_place(&contents, keyspace, deadline).await? {
+            if registry
+                .put_in_place(&contents, keyspace, request.is_protected, deadline)
+                .await?
+            {
                 let meanwhile = if keyspace.is_staged {
                     "the present data serves until it is loaded"
                 } else {
@@ -159,6 +166,7 @@ impl Backups {
                 return Ok(Begun {
                     keyspace: present.clone(),
                     deletes_data: !request.keep_replaced,
+                    replaced_revision: 0,
                 });
             }
             let staged = contents.keyspaces.get(&replacement::staging_name(present));
@@ -199,6 +207,7 @@ impl Backups {
                 return Ok(Begun {
                     keyspace: switch.switched,
                     deletes_data: !request.keep_replaced,
+                    replaced_revision: 0,
                 });
             }
         }
@@ -259,11 +268,11 @@ impl Backups {
             // The keyspace was never written, or its restore is unfinished.
             1 => Ok(Replaced {
                 floor: present.restored_revision,
-                has_data: false,
+                revision: None,
             }),
             revision if replace => Ok(Replaced {
                 floor: Clock::now().above_live(revision.max(present.restored_revision)),
-                has_data: true,
+                revision: Some(revision),
             }),
             revision => Err(RestoreError::InUse(name.clone(), revision)),
         }

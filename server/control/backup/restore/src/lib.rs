@@ -12,6 +12,7 @@
 //!
 //! - A plan restores exactly what was requested. Otherwise the restore is refused, and nothing has changed.
 //! - A plan lifts no limit on zones and gives no right to an existing user, unless a flag asks for just that.
+//! - If a plan switches authentication on, its keyspaces serve no client before that.
 //! - The cluster refuses to restore a keyspace that has changed since the plan was made.
 //! - [`operation`] runs all of this, and records it in the cluster. So a repeated command continues the same plan.
 

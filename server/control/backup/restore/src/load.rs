@@ -89,6 +89,15 @@ pub async fn has_data<C: Cluster>(cluster: &C, keyspace: &str) -> Result<bool, C
     Ok(cluster.restore(keyspace, probe(None)).await?.deletes_data)
 }
 
+/// Returns the revision of a keyspace that exists, like [`has_data`]. `None` if it has data, but the node does not say.
+pub async fn revision<C: Cluster>(cluster: &C, keyspace: &str) -> Result<Option<i64>, C::Error> {
+    let answer = cluster.restore(keyspace, probe(None)).await?;
+    if !answer.deletes_data {
+        return Ok(Some(1));
+    }
+    Ok(Some(answer.replaced_revision).filter(|it| *it > 0))
+}
+
 /// Fails if a keyspace was replaced or altered since the plan was made.
 pub(crate) async fn check_unchanged<C: Cluster>(
     cluster: &C,

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use holdfast_proto::v1::{BeginRestoreRequest, KeyspaceSettings, PlannedKeyspace, RestoreRequest};
 
 use crate::{
-    Backup, Change, Error, Import, Live, LiveKeyspace, Request, Saved, Users, overrides, settings,
-    users,
+    Addition, Backup, Change, Error, Import, Live, LiveKeyspace, Request, Saved, Users, overrides,
+    settings, users,
 };
 
 /// The changes that a restore will make. `Display` formats them for the operator.
@@ -118,6 +118,12 @@ pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, E
             }
         }
     }
+    // Authentication is switched on last, because it can lock this program out. A new cluster with `restore.from`
+    // serves no client at all before that.
+    let is_protected = plan.import.additions.contains(&Addition::Enable) && !request.is_first;
+    for step in &mut plan.steps {
+        step.request.is_protected = is_protected;
+    }
     let replaces = plan.steps.iter().any(|it| it.replaced.is_some());
     if replaces && !request.no_undo && !live.can_keep_replaced {
         warnings.push(
@@ -191,6 +197,7 @@ fn step(
             }),
             keep_replaced,
             restore_id: 0,
+            is_protected: false,
             stored_bytes_min: saved.contents.stored_bytes_min,
         },
     })

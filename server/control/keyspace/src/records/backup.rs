@@ -1,5 +1,6 @@
 //! The transactions of backups and restores.
 
+use holdfast_consensus::raft::GroupId;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request},
     v1::Keyspace,
@@ -23,6 +24,12 @@ pub struct Switch<'a> {
 }
 
 pub(crate) const BACKUP_ID: &str = "registry/backup-id";
+pub(crate) const PROTECTED: &str = "registry/protected/";
+pub(crate) const PROTECTED_END: &str = "registry/protected0";
+
+pub(crate) fn protection_of(group: GroupId) -> String {
+    format!("{PROTECTED}{group:020}")
+}
 
 /// Returns one transaction that creates a keyspace and drops any of the same name. So the name is never missing.
 pub(crate) fn put_in_place(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {

@@ -24,7 +24,10 @@ use super::Registry;
 use crate::{
     error::ChangeError,
     propose,
-    records::{self, Contents},
+    records::{
+        self, Contents,
+        backup::{PROTECTED, PROTECTED_END},
+    },
     replacement::Switch,
 };
 
@@ -36,14 +39,32 @@ const HISTORIES: &str = "backup/history/";
 
 impl Registry {
     /// Creates a keyspace, and drops any keyspace of the same name. Returns false if `contents` is outdated.
+    ///
+    /// If it `is_protected`, it serves no client while authentication is off.
     pub async fn put_in_place(
         &self,
         contents: &Contents,
         keyspace: &Keyspace,
+        is_protected: bool,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let change = records::backup::put_in_place(contents, keyspace);
+        let mut change = records::backup::put_in_place(contents, keyspace);
+        if is_protected {
+            let key = records::backup::protection_of(keyspace.group_id);
+            change.success.push(records::put(key, Bytes::new()));
+        }
         self.changed(change, deadline).await
+    }
+
+    /// Lets the protected keyspaces serve without authentication, because an operator switches it off.
+    pub async fn lift_protections(&self, deadline: Instant) -> Result<(), ChangeError> {
+        let all = records::delete_range(PROTECTED, PROTECTED_END.into());
+        self.write(vec![all], deadline).await
+    }
+
+    /// Tells whether this node checks its clients. Only then do the protected keyspaces serve here.
+    pub fn set_authenticating(&self, is_on: bool) {
+        self.keyspaces.set_authenticating(is_on);
     }
 
     /// Gives the name of a keyspace to the group that was staged for it. Returns false if the registry has changed since

@@ -178,6 +178,47 @@ fn a_restore_that_locks_its_own_program_out_is_done() {
     });
 }
 
+#[test]
+fn the_keys_of_a_protected_backup_are_never_open_unless_an_operator_opens_them() {
+    run(async |rng| {
+        let old = Cluster::start_of(rng, 1, |it| it.auth.bcrypt_cost = 4).await;
+        try_ctl(&old, &format!("keyspace create {}", NAMES.join(" ")))
+            .await
+            .unwrap();
+        put_in(&old.client(1).await, &NAMES, "secret").await;
+        for line in [
+            "user add root:secret",
+            "auth enable",
+            "--user root:secret snapshot save all --all",
+        ] {
+            try_ctl(&old, line).await.unwrap();
+        }
+        let mut new = Cluster::start_of(rng, 1, |_| {}).await;
+        let line = format!("snapshot restore {}", old.dir().join("all").display());
+        kill_after_first_keyspace(&new, &line).await;
+        let read = "--keyspace a get v";
+        for _ in 0..2 {
+            let client = new.client(1).await.with_timeout(Duration::from_millis(500));
+            client.keyspace("a").unwrap().get("v").await.unwrap_err();
+            new.kill_all();
+            new.start_all();
+            until("the node answers", PATIENCE, async || {
+                try_ctl(&new, "keyspace list").await
+            })
+            .await;
+        }
+        try_ctl(&new, &line).await.unwrap();
+        try_ctl(&new, read).await.unwrap_err();
+        for line in [
+            &format!("--user root:secret {read}"),
+            "--user root:secret auth disable",
+            read,
+        ] {
+            try_ctl(&new, line).await.unwrap();
+        }
+    });
+}
+
 mod slow {
     use super::*;
 

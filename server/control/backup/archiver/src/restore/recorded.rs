@@ -20,15 +20,17 @@ impl Backups {
         summaries.collect()
     }
 
-    /// Returns the keyspaces that `node` leads, and that wait for restored data. A mirror or an older `holdfastctl`
-    /// loads data without recording a restore.
+    /// Returns the keyspaces that `node` leads, and that wait for restored data or for authentication. A mirror or an
+    /// older `holdfastctl` loads data without recording a restore.
     pub fn loading_keyspaces(&self, node: NodeId) -> Vec<String> {
         let contents = self.registry.known().unwrap_or_default();
         let in_place = contents.keyspaces.values().filter(|it| it.is_backed_up());
         let mut groups =
             Vec::from_iter(in_place.filter_map(|it| self.keyspaces.by_id(it.group_id)));
         groups.retain(|it| {
-            it.raft().shared().awaits_restore() && it.reads().proven_leader() == Some(node)
+            let is_closed = self.keyspaces.awaits_authentication(it.id());
+            (is_closed || it.raft().shared().awaits_restore())
+                && it.reads().proven_leader() == Some(node)
         });
         groups.iter().map(|it| it.keyspace().to_owned()).collect()
     }

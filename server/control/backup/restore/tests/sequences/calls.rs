@@ -216,6 +216,6 @@ fn begun(cluster: &Cluster, name: &str) -> RestoreResponse {
         } else {
             String::new()
         },
-        deletes_data: false,
+        ..RestoreResponse::default()
     }
 }
