@@ -57,6 +57,16 @@ impl PlacementPeers for GrpcTransport {
         Box::pin(async move { within(node, patience, { client? }.dropped(request)).await })
     }
 
+    fn locks(
+        &self,
+        node: NodeId,
+        request: peer::LocksRequest,
+    ) -> BoxFuture<Result<peer::LocksResponse, TransportError>> {
+        let client = self.member(node).map(|p| p.client.clone());
+        let patience = self.patience_with(node, holdfast_keyspace::limits::LOCKS_PAGE_WAIT_MAX);
+        Box::pin(async move { within(node, patience, { client? }.locks(request)).await })
+    }
+
     fn explain(
         &self,
         node: NodeId,

@@ -9,7 +9,7 @@ use holdfast_consensus::{
 };
 use holdfast_controller::placement::{self, local_view::LocalView};
 use holdfast_identity::DataDir;
-use holdfast_keyspace::Keyspaces;
+use holdfast_keyspace::{Keyspaces, replacement::locks};
 use holdfast_monitor::traces::Traces;
 use holdfast_net::listener::Admission;
 use holdfast_proto::{
@@ -27,7 +27,7 @@ use super::{
     compression::Compressible,
     hello, leader_poll,
     participation::Participation,
-    signature::number,
+    signature::{MISMATCH_AT_FOUNDING, MISMATCH_WITH_SERVING_CLUSTER, number},
     trust::Trust,
     until_error, zones,
 };
@@ -46,12 +46,6 @@ pub struct PeerServer {
     participation: Arc<Participation>,
     traces: Traces,
 }
-
-const MISMATCH_AT_FOUNDING: &str = "One of them has a wrong cluster.name, or a wrong id, zone or peer address of a \
-     member: correct its list of members and start it again. A node that has not voted or acknowledged yet founds its \
-     cluster again with the corrected list";
-const MISMATCH_WITH_SERVING_CLUSTER: &str = "This cluster serves, so the sender has a wrong data directory or other \
-     settings. A member that has lost both its data and its address needs --join, its --name and an empty data directory";
 
 impl PeerServer {
     /// Creates a server that accepts the members known to `trust`.
@@ -463,6 +457,12 @@ impl Peer for PeerServer {
         self.check_incarnation(&request)?;
         let is_dropped = self.keyspaces.has_dropped(request.into_inner().group_id);
         Ok(Response::new(peer::DroppedResponse { is_dropped }))
+    }
+
+    async fn locks(&self, request: Request<peer::LocksRequest>) -> Reply<peer::LocksResponse> {
+        self.check_incarnation(&request)?;
+        let page = locks::page(&self.keyspaces, request.into_inner()).await;
+        page.map(Response::new).map_err(Status::unavailable)
     }
 
     type ForwardStream = Replies<peer::ForwardReplyBatch>;

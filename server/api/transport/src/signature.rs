@@ -11,6 +11,12 @@ use tonic::{
     transport::Channel,
 };
 
+pub(super) const MISMATCH_AT_FOUNDING: &str = "One of them has a wrong cluster.name, or a wrong id, zone or peer address of a \
+     member: correct its list of members and start it again. A node that has not voted or acknowledged yet founds its \
+     cluster again with the corrected list";
+pub(super) const MISMATCH_WITH_SERVING_CLUSTER: &str = "This cluster serves, so the sender has a wrong data directory or other \
+     settings. A member that has lost both its data and its address needs --join, its --name and an empty data directory";
+
 /// The ids of this node that are sent in the metadata of every peer call.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {

@@ -75,6 +75,10 @@ impl Peer for PartlyStalled {
         unused()
     }
 
+    async fn locks(&self, _: Request<peer::LocksRequest>) -> Reply<peer::LocksResponse> {
+        unused()
+    }
+
     async fn leading(&self, _: Request<peer::LeadingRequest>) -> Reply<peer::LeadingResponse> {
         let groups = vec![peer::Led {
             read_index: 7,

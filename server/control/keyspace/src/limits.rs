@@ -75,6 +75,13 @@ pub const TERMS_PER_GROUP: u64 = 10_000_000;
 /// Longest wait of a restore for its group to start on this node. At the bound: the client tries again, so the timeout
 /// need not adapt.
 pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Bytes of the locks that one message or one log entry carries to a restored keyspace. At the bound: the rest follows
+/// in the next.
+pub const LOCKS_PAGE_BYTES_MAX: usize = 256 << 10;
+/// Leases and their keys that a node reads for one such message. At the bound: the rest follows in the next.
+pub const LOCKS_PAGE_READS_MAX: usize = 20_000;
+/// Longest wait for one such message, without the distance. At the bound: the restored keyspace asks again.
+pub const LOCKS_PAGE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Alarms of one keyspace that are raised by hand. At the bound: refused.
 pub const RAISED_ALARMS_MAX: usize = 64;

@@ -41,6 +41,13 @@ pub trait PlacementPeers: Send + Sync {
         group: GroupId,
     ) -> BoxFuture<Result<peer::DroppedResponse, TransportError>>;
 
+    /// Asks a node for some of the locks of a sealed group.
+    fn locks(
+        &self,
+        node: NodeId,
+        request: peer::LocksRequest,
+    ) -> BoxFuture<Result<peer::LocksResponse, TransportError>>;
+
     /// Asks the node that runs the placement controller to explain the placement of a keyspace.
     fn explain(
         &self,

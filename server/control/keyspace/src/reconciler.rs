@@ -281,6 +281,10 @@ impl Reconciler {
         // Seal (end all writes of) a replaced group first. A rename restarts the group, so a later seal would wait for
         // an election.
         let sealed = replacement::seal(contents, &self.registry.keyspaces).await;
+        // The locks are read before that restart too.
+        let running = &self.registry.keyspaces;
+        let loaded =
+            replacement::locks::take_over(contents, self.node, running, &*self.peers).await;
         let mut renamed = Ok(());
         for group in replacement::renamed(contents, self.node, &assigned) {
             renamed = renamed.and(self.lifecycle.rename(group).await);
@@ -303,7 +307,9 @@ impl Reconciler {
         // Errors are returned last, so that one failed step does not block the others.
         dropped.and(renamed).and(started)?;
         left?;
-        Ok(sealed.and(completed)?)
+        sealed.and(loaded).and(completed)?;
+        let deadline = Instant::now() + limits::RESTORE_START_WAIT_MAX;
+        Ok(replacement::drop_replaced(&self.registry, deadline).await?)
     }
 
     /// Records that the dropped groups no longer run here, unless one of them is still being created.

@@ -197,6 +197,7 @@ impl Contents {
                 is_staged: record.is_staged,
                 kept_from: record.kept_from,
                 kept_until_ms: record.kept_until_ms,
+                succession: record.succession,
             };
             self.keyspaces.insert(name.to_owned(), keyspace);
         } else if let Some(id) = key.strip_prefix(DROPPED) {
@@ -373,6 +374,7 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
         is_staged: keyspace.is_staged,
         kept_from: keyspace.kept_from.clone(),
         kept_until_ms: keyspace.kept_until_ms,
+        succession: keyspace.succession,
     };
     record.encode_to_vec()
 }

@@ -1,10 +1,10 @@
 //! Replaces a keyspace with a restored group. The old keyspace serves while the backup is loaded.
 //!
 //! ```text
-//!   stage ─▶ load ─────────────▶ switch ──────────────────▶ the old group ends ────▶ the revision jumps
-//!   a new group under a          one transaction gives      it is sealed and kept,   and the new group
-//!   temporary name; it           it the name                or dropped               serves
-//!   serves no client
+//!   stage ─▶ load ──────▶ switch ───────────▶ seal ─────────────▶ locks ─────────────▶ the revision jumps
+//!   a new group under a   one transaction     the old group       the load ends with   and the new group
+//!   temporary name; it    gives it the name   takes no more       the locks of the     serves
+//!   serves no client                          writes              old group
 //! ```
 //!
 //! - The old keyspace serves until the switch. A restore that is interrupted before the switch has changed no data.
@@ -13,6 +13,9 @@
 //! - A kept group still has a quorum, which a node with an outdated registry could reach under the former name. So a
 //!   command in its own log, the seal, ends it. After the seal, it accepts no write, and no linearizable read under the
 //!   former name.
+//! - The old group is kept until the new one has its locks, even if it is then dropped.
+
+pub mod locks;
 
 use std::time::Instant;
 
@@ -27,7 +30,7 @@ use holdfast_proto::{
 };
 
 pub use crate::records::backup::Switch;
-use crate::{Assignment, Contents, Keyspaces, limits, propose};
+use crate::{Assignment, ChangeError, Contents, Keyspaces, Registry, limits, propose};
 
 /// The `restored_revision` in the assignment of a staged group. The group never reaches it, so it never serves.
 pub(crate) const NEVER: i64 = i64::MAX;
@@ -45,8 +48,15 @@ pub fn kept(replaced: &Keyspace, until_ms: u64) -> Keyspace {
         kept_until_ms: until_ms,
         // A kept keyspace can be read at any revision, even if its own restore never finished.
         restored_revision: 0,
+        succession: None,
         ..replaced.clone()
     }
+}
+
+/// Returns the keyspace that `successor` replaces or has replaced, while it exists.
+fn former<'a>(contents: &'a Contents, successor: &Keyspace) -> Option<&'a Keyspace> {
+    let id = successor.succession?.former_group_id;
+    contents.keyspaces.values().find(|it| it.group_id == id)
 }
 
 /// Returns new records for the kept copies of the keyspace `altered`, if its `zones` have changed. The limit applies to
@@ -182,6 +192,29 @@ pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result
         }
     }
     Ok(())
+}
+
+/// Drops each keyspace that was kept only for its locks, once its replacement serves on this node.
+pub async fn drop_replaced(registry: &Registry, deadline: Instant) -> Result<(), ChangeError> {
+    let serves = |keyspace: &Keyspace| {
+        let group = registry.keyspaces.by_id(keyspace.group_id);
+        group.is_some_and(|it| it.read().0.revisions.current >= keyspace.restored_revision)
+    };
+    loop {
+        let contents = registry.known().ok_or(ChangeError::NotRunning)?;
+        let mut successors = contents.keyspaces.values();
+        let unneeded = successors.find_map(|it| {
+            let is_due = it.succession?.drops_former && !it.is_staged && serves(it);
+            is_due.then(|| former(&contents, it)).flatten()
+        });
+        let Some(unneeded) = unneeded else {
+            return Ok(());
+        };
+        registry
+            .drop_if_unchanged(&contents, unneeded, deadline)
+            .await?;
+        registry.read(deadline).await?;
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod first_restore;
 mod harm;
 mod health;
 mod interrupted;
+mod locks;
 mod manifests;
 mod needs_etcd;
 mod needs_s3;

@@ -49,7 +49,8 @@ pub(super) async fn carry_locks(
     let staging = keyspaces.get(name).map(staging_name).unwrap_or_default();
     let staged = keyspaces.get(&staging);
     // The staged copy is gone once it has replaced the keyspace, or once another restore has superseded this one.
-    if staged.is_none_or(|it| it.group_id != group_id) {
+    // With a succession, the nodes copy the locks after the switch.
+    if staged.is_none_or(|it| it.group_id != group_id || it.succession.is_some()) {
         return Ok(());
     }
     let locks = service

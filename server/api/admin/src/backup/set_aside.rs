@@ -71,6 +71,9 @@ pub(super) async fn set_aside(
             switched: Keyspace {
                 name: name.to_owned(),
                 is_staged: false,
+                // It stays empty, and takes over neither the locks nor the revision of the kept keyspace.
+                succession: None,
+                restored_revision: revision + 1,
                 ..staged.clone()
             },
             kept: Some(replacement::kept(present, until_ms)),

@@ -22,7 +22,7 @@ use holdfast_mvcc as mvcc;
 use holdfast_placement::Cluster;
 use holdfast_proto::{
     command::{Restore, answer::Result as Outcome, command::Op},
-    v1::{BeginRestoreRequest, Keyspace, LoadRequest, RestoreRequest},
+    v1::{BeginRestoreRequest, Keyspace, LoadRequest, RestoreRequest, Succession},
 };
 
 pub use self::error::RestoreError;
@@ -37,7 +37,7 @@ use holdfast_keyspace::{
     ChangeError, Contents,
     events::Kind,
     name, propose,
-    replacement::{self, Switch},
+    replacement::{self, Switch, locks::is_of_lock},
     revisions::Clock,
     roster::features,
 };
@@ -70,6 +70,28 @@ fn overtaken(name: &str) -> RestoreError {
     refused(format!(
         "keyspace {name:?} was dropped, or another restore has replaced this one"
     ))
+}
+
+/// Waits until the nodes have completed the switch to a keyspace. Before that, it can seem to have no data.
+async fn until_taken_over(
+    keyspace: &Keyspace,
+    group: &Group,
+    deadline: Instant,
+) -> Result<(), GroupError> {
+    if keyspace.succession.is_none() {
+        return Ok(());
+    }
+    let mut published = group.raft().shared().watch();
+    let serves = published.until(|now| now.revisions.current >= keyspace.restored_revision);
+    // Answer before the caller's deadline, so that it tries again.
+    let deadline = deadline.min(Instant::now() + limits::RESTORE_START_WAIT_MAX);
+    match tokio::time::timeout_at(deadline.into(), serves).await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(GroupError::Stopped(format!(
+            "keyspace {:?} waits for the locks of the keyspace that it replaces",
+            keyspace.name
+        ))),
+    }
 }
 
 impl Backups {
@@ -116,7 +138,17 @@ impl Backups {
             };
             if let Some(present) = present.filter(|_| may_stage && replaced.revision.is_some()) {
                 keyspace = staged(keyspace, present, begin.backup_revision, &contents)?;
-                self.kept(request, present, &contents, deadline).await?;
+                if registry.members.now().has_feature(features::GUARDS) {
+                    // The locks keep their revisions, so the load must end above those that `present` will reach.
+                    keyspace.restored_revision = keyspace.restored_revision.max(replaced.floor);
+                    keyspace.succession = Some(Succession {
+                        former_group_id: present.group_id,
+                        loaded_revision: keyspace.restored_revision,
+                        drops_former: !request.keep_replaced,
+                    });
+                }
+                self.kept(request, present, &keyspace, &contents, deadline)
+                    .await?;
             }
             let begun = Begun {
                 deletes_data: replaced.revision.is_some() && !keyspace.is_staged,
@@ -200,7 +232,9 @@ impl Backups {
                 present,
                 staged,
                 switched,
-                kept: self.kept(request, present, &contents, deadline).await?,
+                kept: self
+                    .kept(request, present, staged, &contents, deadline)
+                    .await?,
             };
             if begin.check_only || self.registry.switch(&contents, &switch, deadline).await? {
                 tokio::time::sleep(Clock::now().until(switch.switched.restored_revision)).await;
@@ -213,19 +247,22 @@ impl Backups {
         }
     }
 
-    /// Returns the registry record that keeps the replaced keyspace `present`, if requested. Fails if it cannot be
-    /// kept.
+    /// Returns the registry record that keeps the replaced keyspace `present`, for an undo or until `staged` has its
+    /// locks. Fails if it cannot be kept.
     async fn kept(
         &self,
         request: &RestoreRequest,
         present: &Keyspace,
+        staged: &Keyspace,
         contents: &Contents,
         deadline: Instant,
     ) -> Result<Option<Keyspace>, RestoreError> {
-        if !request.keep_replaced {
+        let mut until_ms = time::now_ms();
+        if request.keep_replaced {
+            until_ms += limits::KEPT_FOR.as_millis() as u64;
+        } else if staged.succession.is_none() {
             return Ok(None);
         }
-        let until_ms = time::now_ms() + limits::KEPT_FOR.as_millis() as u64;
         let kept = replacement::kept(present, until_ms);
         let name = &kept.name;
         let obstacle = if !self.can_keep_replaced() {
@@ -238,9 +275,11 @@ impl Backups {
         };
         obstacle.map(|()| Some(kept)).map_err(|why| {
             let name = &present.name;
-            refused(format!(
-                "keyspace {name:?} cannot be kept: {why}; --no-undo replaces it without a way back"
-            ))
+            let advice = match staged.succession {
+                Some(_) => "",
+                None => "; --no-undo replaces it without a way back",
+            };
+            refused(format!("keyspace {name:?} cannot be kept: {why}{advice}"))
         })
     }
 
@@ -263,6 +302,7 @@ impl Backups {
             )));
         }
         let group = self.replica(present, deadline).await?;
+        until_taken_over(present, &group, deadline).await?;
         group.linearizable(deadline).await?;
         match group.read().0.revisions.current {
             // The keyspace was never written, or its restore is unfinished.
@@ -293,7 +333,7 @@ impl Backups {
         }
     }
 
-    /// Adds records to a restore, or finishes it. After its load, a staged keyspace accepts only locks.
+    /// Adds records to a restore, or finishes it.
     pub async fn load(
         &self,
         name: &str,
@@ -315,7 +355,19 @@ impl Backups {
             raised.map_err(GroupError::Stopped)?;
         }
         let mut records = request.records.unwrap_or_default();
-        if keyspace.is_staged && !request.finish && !records.keys.is_empty() {
+        let mut finish = request.finish;
+        if keyspace.succession.is_some() {
+            if !keyspace.is_staged {
+                until_taken_over(keyspace, &group, deadline).await?;
+                replacement::drop_replaced(&self.registry, deadline).await?;
+            }
+            // The nodes end the load after the switch, with the locks that exist then. A lock of the backup that was
+            // released since would put its former holder first in the queue.
+            finish &= !keyspace.is_staged;
+            records
+                .keys
+                .retain(|kv| request.keep_leases || !is_of_lock(&kv.key, kv.lease));
+        } else if keyspace.is_staged && !finish && !records.keys.is_empty() {
             group.linearizable(deadline).await?;
             if !group.raft().shared().is_unwritten() {
                 return locks::add(&group, records, deadline).await;
@@ -338,7 +390,7 @@ impl Backups {
             keys: records.keys,
             leases: records.leases,
             keep_leases: request.keep_leases,
-            finish: request.finish,
+            finish,
             ..Default::default()
         });
         if let Some(Outcome::Error(error)) = propose(&group, step, deadline).await? {

@@ -17,7 +17,12 @@ impl Contents {
 
     /// Returns a transaction that unconditionally writes the record of a keyspace.
     pub fn recover_keyspace(&self, keyspace: &Keyspace) -> TxnRequest {
-        unconditional(alter(keyspace, self.revision).success)
+        // The surviving replica may lack a part of a load, so the nodes must not finish it.
+        let keyspace = Keyspace {
+            succession: None,
+            ..keyspace.clone()
+        };
+        unconditional(alter(&keyspace, self.revision).success)
     }
 
     /// Returns a transaction that unconditionally drops a keyspace.

@@ -1,13 +1,12 @@
-//! Carries the locks of a keyspace over to its replacement.
+//! Carries the locks of a keyspace over to its replacement, until the feature `guards` is enabled.
 //!
-//! The backup lacks the locks that were taken later. A holder would not notice the loss until its next keep-alive,
-//! while another client could take the lock. So each lock's key and lease are copied to the replacement before the
-//! switch.
+//! Nodes of version 0.3 let a replacement serve without waiting for its locks. So these are copied before the switch,
+//! and one that is taken in between is missed. `holdfast_keyspace::replacement::locks` has the exact way.
 
 use std::{sync::Arc, time::Instant};
 
 use holdfast_consensus::group::Group;
-use holdfast_keyspace::propose;
+use holdfast_keyspace::{propose, replacement::locks::is_of_lock};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     command::{LeaseRecord, command::Op},
@@ -22,11 +21,6 @@ use holdfast_proto::{
 
 use super::{RestoreError, error::refused};
 use crate::{BackupError, Backups, blocking};
-
-/// Returns whether a key belongs to a holder or waiter of a lock or an election, by etcd's naming convention.
-fn is_of_lock(key: &[u8], lease: i64) -> bool {
-    lease != 0 && key.ends_with(format!("/{lease:x}").as_bytes())
-}
 
 impl Backups {
     /// Returns each lock of the keyspace that a restore is about to replace, in the order of their queues.
