@@ -148,6 +148,8 @@ pub fn node_flags(name: &str) -> Result<Vec<OsString>, FileError> {
     // Add the first keyspace's host name to the certificate, because a proxy may reach the node under that name.
     let hosts = [format!("{}.localhost", keyspace_name(1))];
     let mut flags = authority::node_flags(&ca.issue(name, Holder::Node(&hosts), until())?);
+    // With users, a spare joins only if it is on the list of peers.
+    flags.extend(["--peer-cert-allowed-hostname", authority::PEER_HOST].map(OsString::from));
     flags.extend(revocation_flag("--client-crl-file"));
     flags.extend(revocation_flag("--peer-crl-file"));
     Ok(flags)

@@ -27,13 +27,6 @@ impl Credentials {
         };
         self.files.ca.is_some() && compared() == Some(true)
     }
-
-    /// Returns whether this CA file contains neither a CA of `other` nor a signer of such a CA.
-    pub fn excludes_authorities_of(&self, other: &Self) -> bool {
-        let others = other.authorities();
-        let mut cas = others.certificates.iter();
-        other.files.ca.is_some() && cas.all(|ca| self.excludes_issuers_of(ca, other))
-    }
 }
 
 fn parse(certificates: &[Certificate]) -> Option<Vec<X509Certificate<'_>>> {

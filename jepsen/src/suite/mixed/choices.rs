@@ -117,8 +117,7 @@ pub(super) const CHOICES: &[Choice] = &[
     Choice { name: "transport", values: &[
         ("plain", ""),
         ("tls", "--tls -- --tls-max-version=TLS1.2"),
-        ("strict-tls", "--tls --revocation -- --tls-min-version=TLS1.3 --peer-client-cert-auth=true \
-            --peer-cert-allowed-hostname=peer.holdfast.invalid"),
+        ("strict-tls", "--tls --revocation -- --tls-min-version=TLS1.3 --peer-client-cert-auth=true"),
     ] },
     Choice { name: "users", values: &[
         ("no-users", ""),

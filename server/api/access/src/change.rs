@@ -95,21 +95,6 @@ fn end_tokens_before(record: &mut PolicyRecord, revision: u64) {
     }
 }
 
-/// Records the name of a deleted user, or that the list is full. No name is ever dropped, because that user's
-/// certificate could then be used to join as a node.
-fn remember_deleted(record: &mut PolicyRecord, name: &str) {
-    let names = &mut record.deleted_users;
-    let Err(at) = names.binary_search_by(|known| known.as_str().cmp(name)) else {
-        return;
-    };
-    let bytes: usize = names.iter().map(String::len).sum();
-    if bytes + name.len() <= limits::DELETED_USERS_BYTES_MAX {
-        names.insert(at, name.to_owned());
-    } else {
-        record.has_more_deleted_users = true;
-    }
-}
-
 pub(crate) fn has_default_keyspaces(record: &PolicyRecord) -> bool {
     let mut users = record.users.values();
     users.any(|user| !user.default_keyspace.is_empty())
@@ -239,7 +224,6 @@ impl Change {
             Self::DeleteUser { user } => {
                 refuse_if(is_enabled && user == ROOT, Refusal::InvalidManagement)?;
                 record.users.remove(user).ok_or(Refusal::UserNotFound)?;
-                remember_deleted(record, user);
             }
             Self::SetPassword {
                 user,

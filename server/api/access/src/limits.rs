@@ -4,9 +4,6 @@ use std::time::Duration;
 
 /// Encoded size of all users, roles and permissions: about 8,000 users. At the bound: additions are refused.
 pub const POLICY_BYTES_MAX: usize = 1 << 20;
-/// Bytes of the names of deleted users in the policy record: about 4,000 names. At the bound: further names are not
-/// kept, and a certificate that only looks like a node's can no longer join the cluster.
-pub const DELETED_USERS_BYTES_MAX: usize = 64 << 10;
 /// The highest auth revision that a restore may request. It must fit into a token's JSON number. At the bound: refused.
 pub const RAISED_REVISION_MAX: u64 = 100_000_000_000_000;
 /// Length of the name of a user or a role. At the bound: refused.

@@ -97,12 +97,9 @@ fn explain(refusal: Refusal, certificate: Option<&Certificate>) -> Status {
         Some(it) => format!("the certificate of {:?} {refusal}", it.common_name),
         None => "this node shows no certificate".to_owned(),
     };
-    if refusal == Refusal::UsersUnknown {
-        return Status::unavailable(format!("the right to join cannot be checked: {cause}"));
-    }
     let why = format!(
         "authentication is on, and {cause}. Let root announce the node with `holdfastctl node add PEER_URL --name \
-         NAME`, or give it a certificate that no client can have; see docs/security.md"
+         NAME`, or set --peer-cert-allowed-hostname on the members; see docs/add-a-node.md"
     );
     tracing::warn!(why, "a request to join was refused");
     Status::failed_precondition(why)

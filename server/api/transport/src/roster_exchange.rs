@@ -247,11 +247,11 @@ fn refusal(error: MembershipError) -> Status {
 impl Rosters for Gossip {
     async fn exchange(&self, request: Request<RosterNews>) -> Result<Response<RosterNews>, Status> {
         let news = request.get_ref();
-        let (trust, registry) = (&self.transport.trust, &self.membership.registry);
-        let is_node = trust.check_is_node(&request, registry).is_ok();
+        let trust = &self.transport.trust;
+        let is_node = trust.check_is_node(&request).is_ok();
         let has_same_founders = news.founding_id == self.sender.cluster_id;
         let (trusted, evidence) = if has_same_founders {
-            (trust.trusts_roster(&request, registry), self.examine(news))
+            (trust.trusts_roster(&request), self.examine(news))
         } else {
             (Ok(false), Evidence::default())
         };

@@ -13,7 +13,7 @@
 //! have signed belongs to a member only if that member serves with a certificate of the same signer.
 //!
 //! Clients may have certificates of the same CA. `newcomers` and `proof` keep them from joining, and
-//! `clients` reports those that the peer port does not refuse in its handshake.
+//! `clients` reports those that are on the list of peers, or that have the name or the host of a member.
 
 mod clients;
 mod newcomers;

@@ -269,6 +269,11 @@ pub fn start_args(
         args.push(route.into());
     }
     let is_given = |name: &str| node_flags.iter().any(|flag| flag.starts_with(name));
+    // With authentication on, a reader can join only if it is on a list of peers.
+    if node.certs.is_some() && !is_given("--peer-cert-allowed-") {
+        args.push("--peer-cert-allowed-hostname".into());
+        args.push(holdfast_tls::authority::PEER_HOST.into());
+    }
     let farthest = node.routes.iter().map(|route| route.round_trip).max();
     if let Some(farthest) = farthest
         && !is_given(WORST_VOTER_RTT)

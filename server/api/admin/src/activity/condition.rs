@@ -115,7 +115,6 @@ pub fn warnings(parts: &NodeParts) -> Vec<String> {
         warnings.push(warning.to_owned());
     }
     if parts.access.policies.known().is_enabled() {
-        warnings.extend(trust.weak_rule_warning());
         warnings.extend(parts.registry.stale_rights_warning());
     }
     warnings.extend(parts.backups.warnings());

@@ -1,4 +1,4 @@
-//! Reports clients whose certificates the peer port would accept too, or that can sign other certificates.
+//! Reports clients whose certificates could join or pose as a member, or that can sign other certificates.
 //!
 //! Nodes also call the client port, to join and in probes. Their certificates are not reported.
 
@@ -29,6 +29,8 @@ impl Trust {
         let peers = self.tls.credentials.as_ref();
         let may_join = || {
             self.tls.check_peer(certificate).is_ok()
+                && (self.is_listed(certificate)
+                    || self.is_of_any_member(certificate, &self.members.now()))
                 && peers.is_some_and(|it| it.trusts_client(certificate, clients))
         };
         if !(self.may_sign_for_users(certificate) || may_join())
@@ -77,9 +79,8 @@ impl Trust {
         });
         let of_others = (!names.is_empty()).then(|| {
             format!(
-                "a client has shown a certificate that could join the cluster, because the peer port accepts it too: \
-                 {}. Give clients only the usage client authentication, or set --peer-cert-allowed-cn; see \
-                 docs/security.md",
+                "a client has shown a certificate that could join the cluster or pose as a member: {}. Give clients \
+                 only the usage client authentication, or list a name that only nodes have; see docs/security.md",
                 names.join(", ")
             )
         });

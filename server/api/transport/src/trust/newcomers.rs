@@ -1,5 +1,5 @@
 //! With authentication on, checks nodes that ask to join or send a roster. This module gathers the evidence from the
-//! certificate, the roster and the users, and [`proof`] decides.
+//! certificate and the roster, and [`proof`] decides.
 //!
 //! ```text
 //!   request                       needs a certificate that is a proof by itself, or
@@ -15,10 +15,8 @@ use holdfast_keyspace::{
     Registry,
     roster::{changes::Admission, features},
 };
-use holdfast_net::tls::Allowed;
 use holdfast_proto::{
     peer::RosterNews,
-    registry::PolicyRecord,
     v1::{Member, Roster},
 };
 use holdfast_tls::Certificate;
@@ -39,16 +37,11 @@ impl Trust {
         roster: &Roster,
         registry: &Registry,
     ) -> Result<Option<Proof>, Refusal> {
-        if !roster.has_feature(features::AUTH) {
-            return Ok(None);
-        }
-        // If the users cannot be read, authentication must be assumed to be on.
-        let users = local_users(registry);
-        if users.as_ref().is_some_and(|users| !users.is_enabled) {
+        if !roster.has_feature(features::AUTH) || is_switched_off(registry) {
             return Ok(None);
         }
         let place = self.place(certificate, admission, roster);
-        self.judge(certificate, place, users.as_ref()).map(Some)
+        self.judge(certificate, place).map(Some)
     }
 
     /// Returns the roster entry that the joining node would get, if its certificate matches that entry.
@@ -81,19 +74,16 @@ impl Trust {
         &self,
         certificate: Option<&Certificate>,
         place: Place,
-        users: Option<&PolicyRecord>,
     ) -> Result<Proof, Refusal> {
         proof::decide(&Evidence {
             place,
             certificate: certificate.map(|it| self.examine(it)),
-            users,
         })
     }
 
-    fn examine<'a>(&self, certificate: &'a Certificate) -> Shown<'a> {
-        let (peers, clients) = (self.tls.credentials.as_ref(), self.client_port.as_ref());
+    fn examine(&self, certificate: &Certificate) -> Shown {
+        let peers = self.tls.credentials.as_ref();
         Shown {
-            common_name: &certificate.common_name,
             is_in_force: peers.is_some_and(|peers| {
                 let checked = if self.tls.calls_as_client() {
                     peers.check_client(certificate)
@@ -105,40 +95,19 @@ impl Trust {
             has_real_signers: certificate.leaf_signers.is_empty(),
             is_listed: self.is_listed(certificate),
             has_issuer_for_nodes: self.has_issuer_for_nodes(certificate),
-            has_host: !certificate.hosts.is_empty(),
-            has_usage_of_node: certificate.is_made_for_server()
-                || (clients.is_none() && certificate.may_serve),
-            is_unrevoked_for_clients: clients.is_none_or(|it| !it.is_revoked(certificate)),
         }
-    }
-
-    /// Returns a warning if any certificate that looks like a node's could join, because there is neither a list of
-    /// allowed peers nor a CA only for nodes. The warning matters only while authentication is on.
-    pub fn weak_rule_warning(&self) -> Option<String> {
-        let peers = self.tls.with_ca()?;
-        let has_list = !matches!(self.tls.allowed, Allowed::Any);
-        let clients = self.client_port.as_ref();
-        let has_own_cas = clients.is_some_and(|it| it.excludes_authorities_of(peers));
-        let warning = "authentication is on, but there is no list of peers, so any certificate that looks like a \
-                       node's can join and read all data. Set --peer-cert-allowed-hostname or \
-                       --peer-cert-allowed-cn; see docs/security.md";
-        (!has_list && !has_own_cas).then(|| warning.to_owned())
     }
 
     /// Returns whether the roster and the address in a roster exchange can be trusted. An error refuses the call.
     ///
     /// A member that joined while this node was down is not in the local roster, and brings a newer one. A removed node
     /// is not trusted, but gets an answer, from which it learns that it was removed.
-    pub(crate) fn trusts_roster(
-        &self,
-        request: &Request<RosterNews>,
-        registry: &Registry,
-    ) -> Result<bool, Status> {
+    pub(crate) fn trusts_roster(&self, request: &Request<RosterNews>) -> Result<bool, Status> {
         let (from, roster) = (request.get_ref().node_id, self.members.now());
         if roster.member(from).is_some() {
             return self.check_sender(request, from).map(|()| true);
         }
-        let Err(why) = self.check_is_node(request, registry) else {
+        let Err(why) = self.check_is_node(request) else {
             return Ok(true);
         };
         if (1..roster.next_id).contains(&from) {
@@ -152,28 +121,20 @@ impl Trust {
     /// Refuses a caller that may be a client, whichever member or cluster it claims to be.
     ///
     /// This must work without a quorum, so it also applies after `auth disable`.
-    pub(crate) fn check_is_node<T>(
-        &self,
-        request: &Request<T>,
-        registry: &Registry,
-    ) -> Result<(), String> {
+    pub(crate) fn check_is_node<T>(&self, request: &Request<T>) -> Result<(), String> {
         let roster = self.members.now();
         let certificate = shown(request).filter(|_| roster.has_feature(features::AUTH));
         let Some(certificate) = certificate.filter(|it| !self.is_of_any_member(it, &roster)) else {
             return Ok(());
         };
-        let judged = self.judge(
-            Some(certificate),
-            Place::None,
-            local_users(registry).as_ref(),
-        );
+        let judged = self.judge(Some(certificate), Place::None);
         let name = &certificate.common_name;
         judged
             .map(drop)
             .map_err(|refusal| format!("the certificate of {name:?} {refusal}"))
     }
 
-    fn is_of_any_member(&self, certificate: &Certificate, roster: &Roster) -> bool {
+    pub(super) fn is_of_any_member(&self, certificate: &Certificate, roster: &Roster) -> bool {
         let mut nodes = roster.nodes();
         nodes.any(|node| self.proves_member(certificate, node, roster))
     }
@@ -196,16 +157,18 @@ impl Trust {
 /// Returns whether a certificate matches an announced member. The peer URL in a request is no proof, because every user
 /// can list the announced members.
 fn fits_announcement(certificate: &Certificate, announced: &Member, roster: &Roster) -> bool {
-    // `etcdctl member add` sends no name, so match the host. A loopback host accepts any certificate.
-    let fits_host = |host: String| is_loopback(&host) || certificate.is_for_host(&host);
+    // `etcdctl member add` sends no name, so match the host. All names of loopback stand for the same machine.
+    let has_loopback = certificate.hosts.iter().any(|it| is_loopback(it));
+    let fits_host =
+        |host: String| certificate.is_for_host(&host) || (is_loopback(&host) && has_loopback);
     check(certificate, announced, roster).is_ok()
         || (announced.name.is_empty() && host(announced).is_some_and(fits_host))
 }
 
-/// Reads the users from this node's replica of `system`. They are current only after a linearizable read.
-fn local_users(registry: &Registry) -> Option<PolicyRecord> {
-    let system = registry.system()?;
-    let stored = Registry::policy_after(&system, 0).ok()?;
-    // A missing record does not prove that there are no users: this node may be rebuilding its replica.
-    stored.map(|(users, _)| users)
+/// Returns whether this node's replica of `system` has authentication off. It is current only after a linearizable
+/// read.
+fn is_switched_off(registry: &Registry) -> bool {
+    let stored = registry.system().map(|it| Registry::policy_after(&it, 0));
+    // A missing or unreadable record proves nothing: this node may be rebuilding its replica.
+    matches!(stored, Some(Ok(Some((users, _)))) if !users.is_enabled)
 }

@@ -2,28 +2,24 @@
 //!
 //! ```text
 //!   Evidence ─▶ decide ─┬─▶ Proof: an announcement, a member's certificate, the list of peers, a CA only for nodes
-//!                       ├─▶ Proof::Form, the weak rule: the certificate looks like a node's, and never was a user's
 //!                       └─▶ Refusal
 //! ```
 //!
-//! Each flag of the evidence is true only if a check has succeeded, and a false flag never helps a node to join. A
-//! deleted user stays on record. So no deletion, revocation, expiry or failed check turns a refusal into an admission.
+//! Each flag of the evidence is true only if a check has succeeded, and a false flag never helps a node to join. So no
+//! deletion, revocation, expiry or failed check turns a refusal into an admission. The form of a certificate is no
+//! evidence, because a service with mutual TLS has the same usages and hosts as a node.
 
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
 
-use holdfast_proto::registry::PolicyRecord;
-
 /// The evidence about a node that asks to join.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Evidence<'a> {
+pub(super) struct Evidence {
     pub place: Place,
     /// The joining node's certificate. `None` for a connection without TLS.
-    pub certificate: Option<Shown<'a>>,
-    /// The record of users. `None` if this node cannot read it.
-    pub users: Option<&'a PolicyRecord>,
+    pub certificate: Option<Shown>,
 }
 
 /// The roster entry that the joining node asks for and that its certificate matches. Without TLS, every entry matches.
@@ -38,8 +34,7 @@ pub(super) enum Place {
 
 /// The results of the checks of a certificate.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shown<'a> {
-    pub common_name: &'a str,
+pub(super) struct Shown {
     /// The peer port would accept the certificate now. The handshake may have been long ago.
     pub is_in_force: bool,
     /// Each of its signers is a real CA, and not the certificate of a client or a node.
@@ -48,11 +43,6 @@ pub(super) struct Shown<'a> {
     pub is_listed: bool,
     /// The certificate is from a CA of the peer port, and none of its signers is in the client port's CA file.
     pub has_issuer_for_nodes: bool,
-    pub has_host: bool,
-    /// The extended key usage includes server authentication, or the client port accepts no client certificates.
-    pub has_usage_of_node: bool,
-    /// The certificate is on no revocation list of the client port.
-    pub is_unrevoked_for_clients: bool,
 }
 
 /// The reason for which a node is allowed to join the cluster.
@@ -62,9 +52,6 @@ pub(crate) enum Proof {
     Member,
     List,
     Issuer,
-    /// The certificate looks like a node's. This weak proof applies if clients and nodes share a CA, and no peers are
-    /// listed.
-    Form,
 }
 
 impl fmt::Display for Proof {
@@ -74,7 +61,6 @@ impl fmt::Display for Proof {
             Self::Member => "it is a member",
             Self::List => "it is on the list of peers",
             Self::Issuer => "its CA is only for nodes",
-            Self::Form => "its certificate looks like a node's",
         })
     }
 }
@@ -88,25 +74,12 @@ pub(crate) enum Refusal {
     NotInForce,
     #[error("may have been signed by a client, because its CA lacks the key usage keyCertSign")]
     DoubtfulSigner,
-    #[error("may be a client's, because it has no host")]
-    NoHost,
-    #[error("may be a client's, because it lacks the usage server authentication")]
-    NoUsage,
-    #[error("is revoked for the client port")]
-    RevokedClient,
-    /// This node cannot read the users yet. It is the only temporary refusal.
-    #[error("may be a user's, and this node does not know the users yet")]
-    UsersUnknown,
-    #[error("is that of a user")]
-    User,
-    #[error("is that of a deleted user")]
-    DeletedUser,
-    #[error("may be that of a deleted user, because too many were deleted to remember them all")]
-    DeletedUsersUnknown,
+    #[error("may be a client's, because there is neither a list of peers nor a CA only for nodes")]
+    MayBeClient,
 }
 
 /// Decides whether a node may join.
-pub(super) fn decide(evidence: &Evidence<'_>) -> Result<Proof, Refusal> {
+pub(super) fn decide(evidence: &Evidence) -> Result<Proof, Refusal> {
     // A connection can stay open after its certificate has expired or was revoked.
     if evidence.certificate.is_some_and(|it| !it.is_in_force) {
         return Err(Refusal::NotInForce);
@@ -127,31 +100,5 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<Proof, Refusal> {
     if certificate.has_issuer_for_nodes {
         return Ok(Proof::Issuer);
     }
-    decide_by_form(&certificate, evidence.users)
-}
-
-/// Applies the weak rule, which only checks that the certificate looks like a node's. A client passes too if its
-/// certificate allows server use and no user ever had its name.
-fn decide_by_form(certificate: &Shown<'_>, users: Option<&PolicyRecord>) -> Result<Proof, Refusal> {
-    if !certificate.has_host {
-        return Err(Refusal::NoHost);
-    }
-    if !certificate.has_usage_of_node {
-        return Err(Refusal::NoUsage);
-    }
-    if !certificate.is_unrevoked_for_clients {
-        return Err(Refusal::RevokedClient);
-    }
-    let users = users.ok_or(Refusal::UsersUnknown)?;
-    let name = certificate.common_name;
-    if users.users.contains_key(name) {
-        return Err(Refusal::User);
-    }
-    if users.deleted_users.iter().any(|deleted| deleted == name) {
-        return Err(Refusal::DeletedUser);
-    }
-    if users.has_more_deleted_users {
-        return Err(Refusal::DeletedUsersUnknown);
-    }
-    Ok(Proof::Form)
+    Err(Refusal::MayBeClient)
 }

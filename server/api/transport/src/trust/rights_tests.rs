@@ -3,10 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use holdfast_config::Config;
-use holdfast_proto::{
-    registry::PolicyRecord,
-    v1::{FormerMember, MemberState},
-};
+use holdfast_proto::v1::{FormerMember, MemberState};
 use holdfast_testing::certificates::{Ca, Usage, write_recipes};
 use holdfast_tls::{
     Files,
@@ -18,7 +15,7 @@ use super::*;
 
 const FOUNDING_ID: u64 = 7;
 
-/// The view of node 1 in a cluster of `db-1` (10.0.0.1) and `db-2` (10.0.0.2), with the user `ann`.
+/// The view of node 1 in a cluster of `db-1` (10.0.0.1) and `db-2` (10.0.0.2), with authentication on.
 struct Fixture {
     dir: TempDir,
     ca: Ca,
@@ -91,13 +88,11 @@ impl Fixture {
     }
 
     fn admits(&self, certificate: Option<&Certificate>, request: &JoinRequest) -> bool {
-        let mut policy = PolicyRecord::default();
-        policy.users.insert("ann".to_owned(), Default::default());
         let roster = self.trust.members.now();
         let judged = changes::admit(&mut (*roster).clone(), request, FOUNDING_ID);
         judged.is_ok_and(|admission| {
             let place = self.trust.place(certificate, admission, &roster);
-            self.trust.judge(certificate, place, Some(&policy)).is_ok()
+            self.trust.judge(certificate, place).is_ok()
         })
     }
 }
@@ -108,22 +103,13 @@ fn a_new_member_needs_a_certificate_that_no_client_can_have() {
     let no_client_ca = Fixture::new(|tls| tls.trusted_ca_file.clear());
     let own_ca = Fixture::new(|tls| tls.trusted_ca_file.set_file_name("other.pem"));
     let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-3".into(), "ann".into()]);
-    for (name, usage, hosts, wanted) in [
-        ("db-3", Usage::Both, &["localhost"][..], [true; 4]),
-        (
-            "db-3",
-            Usage::Unset,
-            &["10.0.0.3"],
-            [false, true, true, true],
-        ),
-        ("db-3", Usage::Unset, &[], [false, false, true, true]),
-        ("db-3", Usage::Both, &[], [false, false, true, true]),
-        (
-            "ann",
-            Usage::Both,
-            &["10.0.0.3"],
-            [false, false, true, true],
-        ),
+    let wanted = [false, false, true, true];
+    for (name, usage, hosts) in [
+        ("db-3", Usage::Both, &["localhost"][..]),
+        ("db-3", Usage::Unset, &["10.0.0.3"]),
+        ("db-3", Usage::Unset, &[]),
+        ("db-3", Usage::Both, &[]),
+        ("ann", Usage::Both, &["10.0.0.3"]),
     ] {
         let admitted = [&shared, &no_client_ca, &own_ca, &listed]
             .map(|it| it.admits(Some(&it.issue(name, usage, hosts)), &request(name, 3)));
@@ -152,6 +138,7 @@ fn a_certificate_that_expires_after_the_handshake_gains_no_right() {
     let fixture = Fixture::new(|tls| {
         tls.trusted_ca_file.set_file_name("shared/ca.pem");
         tls.peer_trusted_ca_file.set_file_name("shared/ca.pem");
+        tls.peer_cert_allowed_cn = vec!["db-3".into()];
         Authority::open(tls.trusted_ca_file.parent().unwrap()).unwrap();
     });
     let ca = Authority::open(&fixture.dir.path().join("shared")).unwrap();
@@ -166,7 +153,7 @@ fn a_certificate_that_expires_after_the_handshake_gains_no_right() {
         let certificate = Credentials::load(files).unwrap().certificate().unwrap();
         let is_admitted = fixture.admits(Some(&certificate), &request(name, 3));
         assert_eq!(is_admitted, wanted, "{name} until {until:?}");
-        assert!(!fixture.trust.excludes_clients(&certificate));
+        assert!(!fixture.trust.has_issuer_for_nodes(&certificate));
     }
 }
 
@@ -212,17 +199,6 @@ fn two_cas_with_one_name_are_told_apart_by_their_keys() {
     });
     let node = fixture.issue("db-3", Usage::Unset, &[]);
     assert!(fixture.admits(Some(&node), &request("db-3", 3)));
-}
-
-#[test]
-fn a_node_warns_while_the_form_of_a_certificate_can_admit_it() {
-    let warns = |change: fn(&mut holdfast_config::TlsConfig)| {
-        Fixture::new(change).trust.weak_rule_warning().is_some()
-    };
-    assert!(warns(|_| {}));
-    assert!(warns(|tls| tls.trusted_ca_file.clear()));
-    assert!(!warns(|tls| tls.trusted_ca_file.set_file_name("other.pem")));
-    assert!(!warns(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into()]));
 }
 
 /// Builds the fixture for `node-1`, which has an X.509 v1 certificate. `node-2` has `CA:TRUE`; `node-3` is self-signed.
@@ -300,6 +276,22 @@ fn an_announcement_admits_only_a_certificate_that_fits_it() {
 }
 
 #[test]
+fn an_announcement_of_loopback_needs_a_certificate_for_loopback() {
+    let fixture = Fixture::new(|_| {});
+    let mut roster = (*fixture.trust.members.now()).clone();
+    changes::reserve(&mut roster, "", "https://localhost:1", MemberState::Active).unwrap();
+    let fits = |hosts| {
+        let certificate = fixture.issue("web", Usage::Both, hosts);
+        let place = fixture
+            .trust
+            .place(Some(&certificate), Admitted::Joined(3), &roster);
+        place == proof::Place::Announced
+    };
+    assert!(fits(&["127.0.0.1"]) && fits(&["localhost"]));
+    assert!(!fits(&["web.example"]) && !fits(&[]));
+}
+
+#[test]
 fn only_its_own_certificate_takes_the_place_of_a_member() {
     let fixture = Fixture::new(|_| {});
     let [own, ann] = ["db-2", "ann"].map(|name| fixture.issue(name, Usage::Unset, &[]));
@@ -338,26 +330,27 @@ fn a_certificate_without_usage_does_not_speak_for_a_member_that_has_a_better_one
 }
 
 #[test]
-fn clients_that_the_peer_port_accepts_are_reported_and_nodes_are_not() {
-    let warning = |fixture: &Fixture, name: &str, usage| {
-        let certificate = fixture.issue(name, usage, &["localhost"]);
+fn clients_that_could_act_as_nodes_are_reported_and_nodes_are_not() {
+    let warning = |fixture: &Fixture, name: &str, usage, host| {
+        let certificate = fixture.issue(name, usage, &[host]);
         fixture.trust.note_client(&certificate);
         let later = std::time::Instant::now() + crate::limits::SUSPECT_CLIENT_REPORTED_AFTER;
         fixture.trust.client_warning_at(later).unwrap_or_default()
     };
-    let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into()]);
-    assert_eq!(warning(&listed, "ann", Usage::Unset), "");
+    let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into(), "bob".into()]);
+    assert_eq!(warning(&listed, "ann", Usage::Both, "10.0.0.1"), "");
+    assert!(warning(&listed, "bob", Usage::Unset, "localhost").contains(r#": "bob"."#));
     let own_ca = Fixture::new(|tls| tls.peer_trusted_ca_file.set_file_name("other.pem"));
-    assert_eq!(warning(&own_ca, "ann", Usage::Unset), "");
+    assert_eq!(warning(&own_ca, "ann", Usage::Both, "10.0.0.1"), "");
 
     let shared = Fixture::new(|_| {});
-    assert_eq!(warning(&shared, "bob", Usage::Client), "");
-    assert_eq!(warning(&shared, "db-1", Usage::Both), "");
-    assert_eq!(warning(&shared, "db-2", Usage::Both), "");
-    assert!(warning(&shared, "ann", Usage::Unset).contains(r#": "ann"."#));
-    assert!(warning(&shared, "db-1", Usage::Unset).contains(r#": "ann", "db-1"."#));
+    assert_eq!(warning(&shared, "bob", Usage::Client, "10.0.0.1"), "");
+    assert_eq!(warning(&shared, "bob", Usage::Both, "localhost"), "");
+    assert_eq!(warning(&shared, "db-1", Usage::Both, "localhost"), "");
+    assert_eq!(warning(&shared, "db-2", Usage::Both, "localhost"), "");
+    assert!(warning(&shared, "ann", Usage::Both, "10.0.0.1").contains(r#": "ann"."#));
     for number in 0..2 * crate::limits::SUSPECT_CLIENTS_MAX {
-        warning(&shared, &format!("app-{number}"), Usage::Both);
+        warning(&shared, &format!("app-{number}"), Usage::Both, "10.0.0.1");
     }
     let suspects = shared.trust.suspects.lock().len();
     assert_eq!(suspects, crate::limits::SUSPECT_CLIENTS_MAX);
@@ -365,7 +358,7 @@ fn clients_that_the_peer_port_accepts_are_reported_and_nodes_are_not() {
 
 #[test]
 fn a_node_has_time_to_join_before_its_certificate_is_reported() {
-    let fixture = Fixture::new(|_| {});
+    let fixture = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-9".into()]);
     let certificate = fixture.issue("db-9", Usage::Both, &["db-9.example"]);
     fixture.trust.note_client(&certificate);
     assert_eq!(fixture.trust.client_warning(), None);

@@ -111,7 +111,7 @@ fn a_node_joins_without_a_certificate_that_the_client_port_accepts() {
 }
 
 #[test]
-fn a_deleted_user_stays_out_until_root_announces_it_and_each_join_is_audited() {
+fn a_service_with_mutual_tls_stays_out_until_root_announces_it_and_each_join_is_audited() {
     run(async |rng| {
         let (mut cluster, ca) = start(rng, 1, |_| {}).await;
         let root = cluster.client(1).await;
@@ -127,7 +127,10 @@ fn a_deleted_user_stays_out_until_root_announces_it_and_each_join_is_audited() {
         ann.start();
         until_member(&cluster, "ann").await;
         for (result, cause) in [
-            ("FailedPrecondition", "is that of a deleted user"),
+            (
+                "FailedPrecondition",
+                "neither a list of peers nor a CA only for nodes",
+            ),
             ("OK", "is member 2, because root has announced it"),
         ] {
             until("the join is audited", PATIENCE, async || {
@@ -181,31 +184,40 @@ fn with_users_a_client_brings_no_roster() {
     });
 }
 
+#[test]
+fn a_node_joins_by_itself_once_the_members_have_the_list_of_peers() {
+    run(async |rng| {
+        let names = ["node-1", "db-2"].map(str::to_owned);
+        let (mut cluster, ca) =
+            start(rng, 1, |tls| tls.peer_cert_allowed_cn = names.to_vec()).await;
+        crate::users::enable(&cluster.client(1).await).await;
+        ca.issue("db-2", "db-2", Usage::Both, &["127.0.0.1"]);
+        applicant(&mut cluster, rng, "db-2").start();
+        until_member(&cluster, "db-2").await;
+    });
+}
+
 mod slow {
     use super::*;
 
     #[test]
     #[ignore = "slow"]
-    fn with_users_a_client_stays_out_and_nodes_join() {
+    fn with_users_a_client_stays_out_and_an_announced_node_joins() {
         run(async |rng| {
             let (mut cluster, ca) = start(rng, 1, |_| {}).await;
             let (dir, root) = (certs(&cluster), cluster.client(1).await);
             crate::users::enable(&root).await;
-            until_warnings(cluster.node(1), &["no list of peers"]).await;
 
             let ann = applicant(&mut cluster, rng, "ann");
             ann.start();
             assert!(!ann.exit(PATIENCE).await.success());
             assert!(ann.log().contains(r#""ann" may be a client's"#));
-            let warnings = ["could join the cluster", "no list of peers"];
-            until_warnings(cluster.node(1), &warnings).await;
-            cluster
-                .until_logged(1, 0, &["could join the cluster"])
-                .await;
 
+            // A certificate that was made for a node is no proof either.
             issue(&dir, "db-2", Holder::Node(&[]));
-            applicant(&mut cluster, rng, "db-2").start();
-            until_member(&cluster, "db-2").await;
+            let unannounced = applicant(&mut cluster, rng, "db-2");
+            unannounced.start();
+            assert!(!unannounced.exit(PATIENCE).await.success());
 
             ca.issue("db-3", "db-3", Usage::Unset, &["127.0.0.1"]);
             let announced = applicant(&mut cluster, rng, "db-3");
