@@ -13,10 +13,12 @@
 //!   restore changes the cluster.
 //! - The record is replicated, so the restore happens once, although the setting stays.
 //! - An attempt continues the recorded plan of an earlier one. A cluster that cannot restore waits, and says why.
+//! - `auth.found_with_root` acts after the restore, so that the backup's users come first (`root.rs`).
 
 mod own_cluster;
 mod recorder;
 mod rehearsal;
+mod root;
 
 use std::{sync::Arc, time::Instant};
 
@@ -126,13 +128,25 @@ impl FirstRestore {
     /// restore or its roster names one. Otherwise it starts when the node sees the restore's record. The returned
     /// future does this node's part of the restore, and completes when the restore is over.
     pub fn hold_clients(asks: Option<Self>, cluster: OwnCluster) -> BoxFuture<'static, ()> {
-        if asks.is_some() || cluster.registry.members.now().begins_with_restore {
+        let awaits_restore = asks.is_some() || cluster.registry.members.now().begins_with_restore;
+        let awaits_root = root::is_due(&cluster);
+        if awaits_restore {
             cluster.hold(Some(WAITING.to_owned()));
+        } else if awaits_root {
+            cluster.hold(Some(root::WAITING.to_owned()));
         }
         Box::pin(async move {
+            if awaits_root && !awaits_restore {
+                root::until_founded(&cluster).await;
+                cluster.hold(None);
+            }
             loop {
                 let changed = cluster.access.policies.next_change_of_system();
-                match Self::advance(asks.as_ref(), &cluster).await {
+                let advanced = Self::advance(asks.as_ref(), &cluster).await;
+                if awaits_root && awaits_restore && matches!(advanced, Ok(true)) {
+                    root::until_founded(&cluster).await;
+                }
+                match advanced {
                     Ok(true) if asks.as_ref().is_some_and(|it| it.is_followed_by_restart) => return,
                     Ok(true) => return cluster.hold(None),
                     Err(error) if cluster.port.is_held() => {

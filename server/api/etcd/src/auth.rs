@@ -9,7 +9,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use holdfast_access::{Change, Identity, Policy, Refusal};
+use holdfast_access::{Change, Identity, Policy, ROOT, Refusal};
 use holdfast_api_requests::{
     caller::{Access, Caller},
     deadline,
@@ -83,6 +83,14 @@ impl AuthService {
             .catch_up(deadline::of_step(request.metadata()))
             .await?;
         Ok(policies.known())
+    }
+
+    /// Returns whether `root` has no password, as `auth.found_with_root` adds it. `user add` may then replace it, so
+    /// that the usual steps to switch authentication on work in such a cluster too.
+    fn has_root_of_founding(&self) -> bool {
+        let policy = self.access.policies.known();
+        let root = policy.record().users.get(ROOT);
+        self.config.auth.found_with_root && root.is_some_and(|it| it.password_hash.is_empty())
     }
 
     /// Enables the cluster's auth feature. This ensures that no node runs an older version, which would admit every
@@ -233,9 +241,13 @@ impl Auth for AuthService {
             hash.await.map_err(status::refused)?
         };
         let user = asked.name.clone();
-        let change = Change::AddUser {
-            user,
-            password_hash,
+        let change = if user == ROOT && self.has_root_of_founding() {
+            Change::ResetRootPassword { password_hash }
+        } else {
+            Change::AddUser {
+                user,
+                password_hash,
+            }
         };
         let header = self.change(&request, change).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))

@@ -10,8 +10,11 @@ const SIGN_METHODS: &[&str] = &[
 ];
 
 section! {
-    /// Settings for tokens and passwords. Authentication itself is enabled for the whole cluster, not here.
+    /// Settings for tokens and passwords. Authentication is on or off for the whole cluster, not for one node.
     pub struct AuthConfig in "auth" {
+        /// A cluster that has never used authentication switches it on before it serves. The user root gets no
+        /// password, and signs in with a certificate. Needs --client-cert-auth.
+        found_with_root: bool = false, Switch, "auth-found-with-root";
         /// Kind of tokens: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m. Use the same value on
         /// every node.
         token: String = "simple".to_owned(), Text, "auth-token";

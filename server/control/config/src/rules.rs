@@ -379,6 +379,10 @@ impl Rules {
         if let Err(remedy) = auth.token_kind() {
             self.refuse("auth.token", &auth.token, remedy);
         }
+        if auth.found_with_root && !config.tls.client_cert_auth {
+            let remedy = "needs --client-cert-auth, because root signs in with a certificate";
+            self.refuse("auth.found_with_root", true, remedy);
+        }
         if auth.token_ttl_seconds == 0 {
             self.refuse("auth.token_ttl_seconds", 0, "must be 1 or more");
         }

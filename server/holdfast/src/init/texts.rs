@@ -150,6 +150,7 @@ pub fn other_sections(backup_to: Option<&str>, restore_from: Option<&str>) -> St
     [
         TLS,
         &peers,
+        "\n[auth]\nfound_with_root = true\n",
         "\n[etcd]\nversion = \"newest\"\n",
         &backup.unwrap_or_default(),
         &restore.unwrap_or_default(),

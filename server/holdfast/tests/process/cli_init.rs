@@ -86,6 +86,7 @@ impl Desk {
         credentials.check_both_sides(&certificate).unwrap();
         assert!(certificate.has_name(name));
         let config = Config::from_toml(&text).unwrap();
+        assert!(config.auth.found_with_root);
         let peers = &config.tls.peer_cert_allowed_hostname;
         assert!(matches!(&peers[..], [host] if certificate.is_for_host(host)));
         (config, certificate)

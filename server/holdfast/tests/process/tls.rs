@@ -1,6 +1,7 @@
 //! Clusters with TLS: new certificates and the move to TLS under load, joining and healing, and warnings.
 
 mod expiry;
+mod founding;
 mod joining;
 pub mod ports;
 mod protocols;

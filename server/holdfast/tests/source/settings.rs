@@ -40,6 +40,7 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
         "restore-allow-incomplete",
         "restore-default-settings", "restore-lift-zones",
     ]),
+    ("`holdfast init` sets it, and the process tests of TLS try it", &["auth-found-with-root"]),
     ("the start as etcd sets them", &["etcd-version", "etcd-snapshot-format"]),
     ("they stand for flags of etcd, and the process tests under that name try them", &[
         "dual-stack", "extra-peer-addrs", "connection-streams-max", "default-bytes-max", "cert-self-signed",

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Instant};
 
 use futures_util::future::BoxFuture;
-use holdfast_access::{Change, Identity};
+use holdfast_access::{Change, Identity, ROOT};
 use holdfast_api_requests::{caller::Access, phase::PortState, status};
 use holdfast_archiver::{Backups, accounts_of};
 use holdfast_backup::time;
@@ -132,17 +132,20 @@ impl OwnCluster {
     }
 
     /// Brings the local copies of the registry and of the users up to date. Returns the registry.
-    async fn catch_up(&self) -> Result<Arc<Contents>, Refusal> {
+    pub(super) async fn catch_up(&self) -> Result<Arc<Contents>, Refusal> {
         let deadline = super::deadline();
         let contents = self.registry.read(deadline).await?;
         self.access.policies.catch_up(deadline).await?;
         Ok(contents)
     }
 
-    /// Returns whether the cluster is as it was founded: without keys, users or further keyspaces.
+    /// Returns whether the cluster is as it was founded: without keys, further keyspaces, or users besides a `root`
+    /// that has no password.
     pub async fn is_empty(&self) -> Result<bool, Refusal> {
         let contents = self.catch_up().await?;
-        let has_users = !self.access.policies.known().record().users.is_empty();
+        let policy = self.access.policies.known();
+        let mut users = policy.record().users.iter();
+        let has_users = users.any(|(name, user)| name != ROOT || !user.password_hash.is_empty());
         match Vec::from_iter(contents.keyspaces.values())[..] {
             [only] if only.group_id == DEFAULT_GROUP && !has_users => {
                 Ok(!load::has_data(self, &only.name).await?)

@@ -203,9 +203,9 @@ fn ip(args: &str) {
 }
 
 #[test]
-fn the_backup_is_verified_within_ten_commands() {
+fn the_backup_is_verified_within_eight_commands() {
     let commands = commands();
-    assert!(commands[..10].iter().any(|it| it.contains("backup verify")));
+    assert!(commands[..8].iter().any(|it| it.contains("backup verify")));
 }
 
 mod needs_netns {
