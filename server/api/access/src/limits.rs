@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// Encoded size of all users, roles and permissions: about 8,000 users. At the bound: additions are refused.
 pub const POLICY_BYTES_MAX: usize = 1 << 20;
+/// How far the time of issue in a token may be ahead of this node's clock. etcd 3.5 allows nothing, and later versions
+/// anything. At the bound: the token is refused.
+pub const ISSUER_AHEAD_MAX: Duration = Duration::from_secs(10);
 /// The highest auth revision that a restore may request. It must fit into a token's JSON number. At the bound: refused.
 pub const RAISED_REVISION_MAX: u64 = 100_000_000_000_000;
 /// Length of the name of a user or a role. At the bound: refused.

@@ -2,10 +2,11 @@
 //!
 //! - A simple token is signed with the cluster's secret. As in etcd, each use extends its lifetime on that node.
 //!   The node keeps these [`Extensions`] over a restart.
-//! - With `--auth-token jwt`, a token is signed with the operator's key, and expires at its stated time.
+//! - With `--auth-token jwt`, a token is signed with the operator's key, and is valid between its stated times.
 //!
 //! A token only proves when a password was checked. The [`Policy`] decides whether that check is still valid.
 
+mod claims;
 mod private_key;
 mod signatures;
 
@@ -19,14 +20,18 @@ use std::{
     time::SystemTime,
 };
 
-use base64::{Engine, prelude::BASE64_STANDARD};
+use base64::{
+    Engine,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
+};
 use bytes::Bytes;
 use holdfast_config::{AuthConfig, JwtOptions, TokenKind};
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use quick_cache::sync::Cache;
 use ring::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
+use self::claims::Claims;
 use crate::{Change, Identity, Policy, limits};
 
 /// The error for a token key file that cannot be used.
@@ -35,14 +40,6 @@ use crate::{Change, Identity, Policy, limits};
 pub struct KeyError {
     file: PathBuf,
     why: String,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Claims {
-    username: String,
-    revision: u64,
-    /// The expiry time, in seconds since 1970.
-    exp: u64,
 }
 
 struct Keys {
@@ -54,6 +51,7 @@ struct Keys {
 
 struct Verified {
     identity: Identity,
+    not_before: u64,
     /// The expiry time that the token itself states.
     stated_end: u64,
     expires_at: AtomicU64,
@@ -185,6 +183,7 @@ impl Tokens {
             username: user.to_owned(),
             revision: policy.record().revision,
             exp: seconds(now).saturating_add(self.life_seconds),
+            nbf: 0,
         };
         self.with_keys(policy, |keys| keys.sign(&claims))
     }
@@ -204,6 +203,7 @@ impl Tokens {
                     name: claims.username.into(),
                     signed_in_at: Some(claims.revision),
                 },
+                not_before: claims.nbf,
                 stated_end: claims.exp,
                 expires_at: extended.unwrap_or(0).max(claims.exp).into(),
                 // Copy the secret, because a slice would keep the whole policy record in memory.
@@ -213,8 +213,12 @@ impl Tokens {
             Some(verified)
         });
         let now = seconds(now);
-        let verified = verified.filter(|it| now <= it.expires_at.load(Ordering::Relaxed));
-        let Some(verified) = verified else {
+        let is_in_force = |token: &Arc<Verified>| {
+            let end = token.expires_at.load(Ordering::Relaxed);
+            // A simple token lives for its whole lifetime, even if it was last used at the end of a second.
+            token.not_before <= now && (now < end || (now == end && self.keys.is_none()))
+        };
+        let Some(verified) = verified.filter(is_in_force) else {
             return Identity::Invalid;
         };
         if self.keys.is_none() {
@@ -285,6 +289,7 @@ impl Keys {
             username: String::new(),
             revision: 0,
             exp: 0,
+            nbf: 0,
         });
         match (
             private,
@@ -302,13 +307,24 @@ impl Keys {
         jsonwebtoken::encode(&Header::new(self.algorithm), claims, self.signing.as_ref()?).ok()
     }
 
-    /// Verifies a token's signature and returns its claims. The caller checks the expiry time.
+    /// Verifies a token's signature and returns its claims. The caller checks the times.
+    ///
+    /// `jsonwebtoken::decode` is not used, because it refuses headers and claims that etcd ignores.
     fn verify(&self, token: &[u8]) -> Option<Claims> {
-        let mut validation = Validation::new(self.algorithm);
-        validation.validate_exp = false;
-        let decoded = jsonwebtoken::decode(token, &self.verifying, &validation);
-        Some(decoded.ok()?.claims)
+        let (signed, signature) = str::from_utf8(token).ok()?.rsplit_once('.')?;
+        let (key, method) = (&self.verifying, self.algorithm);
+        if !jsonwebtoken::crypto::verify(signature, signed.as_bytes(), key, method).ok()? {
+            return None;
+        }
+        let (header, claims) = signed.split_once('.')?;
+        let named: Algorithm = object(header)?.get("alg")?.as_str()?.parse().ok()?;
+        Claims::read(&object(claims)?).filter(|_| named == method)
     }
+}
+
+/// Decodes the header or the claims of a token.
+fn object(part: &str) -> Option<Map<String, Value>> {
+    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 #[cfg(test)]

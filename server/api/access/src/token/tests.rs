@@ -175,3 +175,49 @@ fn each_method_accepts_the_signature_of_another_program_and_no_other() {
         assert!(!is_valid(&format!("{claims}.{signature}")), "{method}");
     }
 }
+
+#[test]
+fn the_token_of_another_issuer_is_judged_by_the_claims_that_etcd_reads() {
+    let (policy, dir) = (enabled(), concat!(env!("CARGO_MANIFEST_DIR"), "/testdata"));
+    let node = load(&format!("jwt,sign-method=HS256,priv-key={dir}/hmac.key")).unwrap();
+    let secret = include_bytes!("../../testdata/hmac.key");
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, secret);
+    let is_valid = |header: &str, claims: &str, time| {
+        let signed = [header, claims].map(|it| BASE64_URL_SAFE_NO_PAD.encode(it));
+        let signed = signed.join(".");
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(ring::hmac::sign(&key, signed.as_bytes()));
+        let token = format!("{signed}.{signature}");
+        let identity = node.identify(&policy, token.as_bytes(), at(time));
+        policy.grants(&identity).is_ok()
+    };
+    let (header, revision) = (r#"{"alg":"HS256"}"#, policy.record().revision);
+    let with = |more: &str| format!(r#"{{"username":"ann","revision":{revision}{more}}}"#);
+    for (more, at_99_100_101) in [
+        ("", [true; 3]),
+        (r#","aud":"etcd","iss":"me","sub":7,"jti":{}"#, [true; 3]),
+        (r#","aud":["a",1],"iat":99"#, [true; 3]),
+        (r#","iat":110"#, [false, true, true]),
+        (r#","iat":"0""#, [false; 3]),
+        (r#","exp":0,"nbf":-1"#, [true; 3]),
+        (r#","exp":100"#, [true, false, false]),
+        (r#","exp":100.9"#, [true, false, false]),
+        (r#","exp":1.01e2"#, [true, true, false]),
+        (r#","nbf":100"#, [false, true, true]),
+        (r#","nbf":100.5,"exp":101"#, [false, true, false]),
+        (r#","exp":-1"#, [false; 3]),
+        (r#","exp":"500""#, [false; 3]),
+        (r#","exp":null"#, [false; 3]),
+        (r#","nbf":"0""#, [false; 3]),
+        (r#","username":7"#, [false; 3]),
+        (r#","revision":"4""#, [false; 3]),
+    ] {
+        let verdicts = [99, 100, 101].map(|time| is_valid(header, &with(more), time));
+        assert_eq!(verdicts, at_99_100_101, "{more}");
+    }
+    assert!(is_valid(header, &with(".0"), 0));
+    assert!(!is_valid(header, r#"{"username":"ann"}"#, 0));
+    assert!(is_valid(r#"{"alg":"HS256","kid":7}"#, &with(""), 0));
+    for header in ["{}", r#"{"alg":"none"}"#, r#"{"alg":"HS384"}"#] {
+        assert!(!is_valid(header, &with(""), 0), "{header}");
+    }
+}
