@@ -6,18 +6,16 @@
 //!                └─ version 1, or CA:TRUE ─────┴─▶ fallback ───────────────┘
 //! ```
 //!
-//! rustls lets every certificate in a CA file sign, at any time. Here, as in etcd, a signer must be a CA, and must be
-//! within its validity period.
+//! rustls lets every certificate in a CA file sign, at any time. Here, as in etcd, the limits of such a CA count too
+//! (`issuers.rs`).
 //!
 //! A node may reach a peer through a tunnel, so the host in the URL does not identify the peer. For such a connection,
 //! the caller checks instead that the certificate belongs to the expected member.
 
 mod fallback;
+mod issuers;
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{cell::Cell, sync::Arc};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
@@ -32,6 +30,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use crate::{
@@ -53,7 +52,7 @@ pub(crate) enum Purpose {
 
 /// The trusted CAs.
 ///
-/// - `certificates` has the order of `roots`. It is empty for the CAs of the system, whose dates are not checked.
+/// - `certificates` has the order of `roots`. It is empty for the CAs of the system, whose limits are not checked.
 #[derive(Debug)]
 pub(crate) struct Authorities {
     roots: Arc<RootCertStore>,
@@ -177,7 +176,6 @@ impl Authorities {
         cas.filter_map(|ca| parse_whole(&ca.der))
     }
 
-    /// Fails with `Expired` if the chain is valid only with a CA that is not valid at `now`.
     fn verify_with_webpki(
         &self,
         certificate: &CertificateDer<'_>,
@@ -185,41 +183,76 @@ impl Authorities {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let verify = |roots: Arc<RootCertStore>| match purpose {
+        let roots = &self.roots;
+        match purpose {
             Purpose::Server => {
                 let (parsed, all) = (ParsedCertificate::try_from(certificate)?, algorithms().all);
-                verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, all)
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
             }
             Purpose::Client => {
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(roots.clone(), PROVIDER.clone());
                 // Building the verifier fails only if there is no CA.
                 let verifier = verifier.build();
                 let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
-                let verified = verifier.verify_client_cert(certificate, intermediates, now);
-                verified.map(drop)
+                verifier.verify_client_cert(certificate, intermediates, now)?;
             }
+        }
+        if self.certificates.is_empty() {
+            return Ok(());
+        }
+        self.check_issuers(certificate, intermediates, purpose, now)
+    }
+
+    /// Checks that one of the chains that webpki accepts is within the limits of its CAs.
+    fn check_issuers(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let check = |chain: &[&CertificateDer<'_>]| {
+            let chain: Option<Vec<_>> = chain.iter().map(|der| parse_whole(der)).collect();
+            let chain = chain.ok_or(CertificateError::BadEncoding)?;
+            issuers::check(&Vec::from_iter(&chain), purpose, now)
         };
-        verify(self.roots.clone())?;
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        let verify_again = |counts: &dyn Fn(&Certificate) -> bool| {
-            if self.certificates.iter().all(counts) {
-                return Ok(());
-            }
-            let roots = self.roots.roots.iter().zip(&self.certificates);
-            let roots = roots.filter(|(_, ca)| counts(ca));
-            let roots = roots.map(|(root, _)| root.clone()).collect();
-            verify(Arc::new(RootCertStore { roots }))
+        let holder = EndEntityCert::try_from(certificate).map_err(other)?;
+        let cas = || self.roots.roots.iter().zip(&self.certificates);
+        // Usually only one chain is possible, and its signatures need not be verified again.
+        let mut signers = cas().filter(|(root, _)| root.subject.as_ref() == holder.issuer());
+        if let ([], Some((_, ca)), None) = (intermediates, signers.next(), signers.next()) {
+            return check(&[certificate, &ca.der]);
+        }
+        let refusal = Cell::new(None);
+        let check_path = |path: &VerifiedPath<'_>| {
+            let trusted = cas().find(|(root, _)| std::ptr::eq(*root, path.anchor()));
+            let (_, trusted) = trusted.expect("webpki has taken the anchor from this list");
+            let between = Vec::from_iter(path.intermediate_certificates().map(|it| it.der()));
+            let chain = [certificate].into_iter().chain(&between);
+            check(&Vec::from_iter(chain.chain([&trusted.der]))).map_err(|error| {
+                refusal.set(Some(error));
+                // With this error, webpki goes on to the next chain.
+                webpki::Error::UnknownIssuer
+            })
         };
-        // A self-signed certificate that is not a CA is trusted as itself, but may not sign other certificates.
-        let may_sign =
-            |ca: &Certificate| ca.may_sign || ca.is_old_version || ca.der[..] == certificate[..];
-        verify_again(&|ca| may_sign(ca) && ca.is_valid_at(now)).map_err(|_| {
-            if verify_again(&may_sign).is_ok() {
-                CertificateError::Expired.into()
-            } else {
-                other(webpki::Error::EndEntityUsedAsCa)
-            }
-        })
+        let usage = match purpose {
+            Purpose::Client => KeyUsage::client_auth(),
+            Purpose::Server => KeyUsage::server_auth(),
+        };
+        let (all, roots) = (algorithms().all, &self.roots.roots);
+        let found = holder.verify_for_usage(
+            all,
+            roots,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&check_path),
+        );
+        found
+            .map(drop)
+            .map_err(|error| refusal.take().unwrap_or_else(|| other(error)))
     }
 
     /// Returns a more precise error if no chain was found because an algorithm or an issuer is unsupported.

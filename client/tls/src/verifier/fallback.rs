@@ -21,7 +21,8 @@ use x509_parser::{
     asn1_rs::Oid,
     oid_registry::{
         OID_X509_EXT_CERTIFICATE_POLICIES, OID_X509_EXT_EXTENDED_KEY_USAGE,
-        OID_X509_EXT_SUBJECT_ALT_NAME,
+        OID_X509_EXT_INHIBIT_ANY_POLICY, OID_X509_EXT_POLICY_CONSTRAINTS,
+        OID_X509_EXT_POLICY_MAPPINGS, OID_X509_EXT_SUBJECT_ALT_NAME,
     },
     prelude::{
         AlgorithmIdentifier, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Version,
@@ -44,6 +45,13 @@ use crate::{
 
 /// The most signatures that one search for a chain may verify. webpki and Go have the same limit.
 const SIGNATURES_MAX: usize = 100;
+/// webpki refuses these extensions if they are critical.
+const POLICY_EXTENSIONS: [Oid<'static>; 4] = [
+    OID_X509_EXT_CERTIFICATE_POLICIES,
+    OID_X509_EXT_POLICY_CONSTRAINTS,
+    OID_X509_EXT_POLICY_MAPPINGS,
+    OID_X509_EXT_INHIBIT_ANY_POLICY,
+];
 
 /// Returns whether webpki refuses this certificate as a leaf in any chain: it is not of version 3, or it is a CA.
 pub(super) fn is_needed_for_holder(certificate: &X509Certificate<'_>) -> bool {
@@ -72,7 +80,7 @@ pub(super) fn is_needed_for(chain: &[&X509Certificate<'_>]) -> bool {
 
 pub(super) fn has_critical_policies(certificate: &X509Certificate<'_>) -> bool {
     let mut extensions = certificate.iter_extensions();
-    extensions.any(|it| it.critical && it.oid == OID_X509_EXT_CERTIFICATE_POLICIES)
+    extensions.any(|it| it.critical && POLICY_EXTENSIONS.contains(&it.oid))
 }
 
 pub(super) fn has_any_usage(certificate: &X509Certificate<'_>) -> bool {
@@ -136,9 +144,8 @@ fn known_extensions() -> Vec<Oid<'static>> {
     known.push(OID_X509_EXT_EXTENDED_KEY_USAGE);
     // The caller checks the subject alternative names.
     known.push(OID_X509_EXT_SUBJECT_ALT_NAME);
-    // Holdfast requires no certificate policy, so any is acceptable (RFC 5280, 6.1.1). A CA can require a policy only
-    // with critical policy constraints, and that extension is not accepted.
-    known.push(OID_X509_EXT_CERTIFICATE_POLICIES);
+    // `issuers.rs` checks the policies.
+    known.extend(POLICY_EXTENSIONS);
     known
 }
 
@@ -226,7 +233,7 @@ impl Policy {
         {
             Err(other(webpki::Error::EndEntityUsedAsCa))
         } else {
-            Ok(())
+            super::issuers::check(&Vec::from_iter(chain.iter()), self.purpose, self.now)
         }
     }
 

@@ -161,7 +161,7 @@ async fn every_form_is_checked_and_a_refusal_names_the_cause() {
         ),
         ("other-usage", "extended key usage"),
         ("policies-expired", "certificate expired"),
-        ("policies-required", "unknown critical extension"),
+        ("policies-required", "lacks a policy"),
         ("own-policies", "supported only in a CA"),
         // `by-plain` comes with a needless intermediate that only the fallback verifier supports.
         ("by-plain", "may not sign"),
