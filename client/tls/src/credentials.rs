@@ -103,8 +103,23 @@ impl Credentials {
         lists.map_or(Ok(false), |it| it.reload(&self.authorities().certificates))
     }
 
-    /// Describes a revocation list whose signature does not match the trusted CA that it names. The list is still
-    /// enforced.
+    /// Keeps the revocations over a restart in this file, and adds those that it has. Call it before the first
+    /// connection.
+    pub fn keep_revocations_in(&self, path: PathBuf) -> Result<(), FileError> {
+        let lists = self.revocations.as_ref();
+        lists.map_or(Ok(()), |it| {
+            it.keep_in(path, &self.authorities().certificates)
+        })
+    }
+
+    /// Fails if there are revocation lists, and none is of a CA in the CA file.
+    pub fn check_revocations_are_of_own_ca(&self) -> Result<(), FileError> {
+        let lists = self.revocations.as_ref();
+        lists.map_or(Ok(()), |it| it.check_names_trusted_ca())
+    }
+
+    /// Describes a revocation list that is missing or has a wrong signature, or why the revocations cannot be saved.
+    /// They are still enforced.
     pub fn doubtful_revocations(&self) -> Option<FileError> {
         self.revocations.as_ref()?.doubt()
     }

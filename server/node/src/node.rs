@@ -151,6 +151,7 @@ impl Node {
         let of_etcd = import.as_ref().map(|it| it.first_restore(data.path()));
         let members = Arc::new(founding::members_at_start(&mut config, &data)?);
         let tls = recorded_tls::apply(&mut config, tls)?;
+        tls.keep_revocations_in(data.path())?;
         let identity = data.identity();
         // The cluster may have assigned an id other than the configured one. A joining node also learns the cluster
         // name.

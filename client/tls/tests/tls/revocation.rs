@@ -119,9 +119,94 @@ async fn a_file_with_a_list_in_doubt_adds_revocations_and_takes_none_back() {
         [true, true, true, false]
     );
 
-    publish(&["of-self.crl"]);
+    publish(&["empty.crl", "of-self.crl"]);
     assert_eq!(own.doubtful_revocations(), None);
-    assert_eq!(revoked(dir.path(), &own).await, "self");
+    assert_eq!(revoked(dir.path(), &own).await, "ca-true self");
+}
+
+#[test]
+fn no_sequence_of_lists_and_restarts_takes_a_revocation_back() {
+    const LISTS: [(&str, &[&str]); 5] = [
+        ("empty.crl", &[]),
+        ("of-other.crl", &[]),
+        ("version-2.crl", &["ca-true"]),
+        ("expired.crl", &["v1"]),
+        ("of-self.crl", &["self"]),
+    ];
+    let dir = directory();
+    let (dir, kept) = (dir.path(), dir.path().join("kept"));
+    let holders = ["plain", "ca-true", "v1", "self"];
+    let holders = holders.map(|name| (name, load(dir, name, "all").certificate().unwrap()));
+    let start = |list| {
+        let own = with_lists(dir, recipe(list)).unwrap();
+        own.keep_revocations_in(kept.clone()).unwrap();
+        own
+    };
+    // Each of two steps has one of the lists, and is a reload or a restart.
+    for steps in 0..100 {
+        let _ = fs::remove_file(&kept);
+        let (mut own, mut wanted) = (start("empty.crl"), Vec::new());
+        for step in [steps / 10, steps % 10] {
+            let (list, revokes) = LISTS[step / 2];
+            if step % 2 == 0 {
+                fs::write(dir.join("lists"), recipe(list)).unwrap();
+                own.reload_revocations().unwrap();
+            } else {
+                own = start(list);
+            }
+            wanted.extend_from_slice(revokes);
+            for (name, holder) in &holders {
+                assert_eq!(
+                    own.is_revoked(holder),
+                    wanted.contains(name),
+                    "{steps} {name}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_missing_list_is_reported_and_a_new_ca_of_that_name_starts_afresh() {
+    let dir = directory();
+    let dir = dir.path();
+    let own = with_lists(dir, recipe("version-2.crl")).unwrap();
+    own.check_revocations_are_of_own_ca().unwrap();
+    let holder = load(dir, "ca-true", "all").certificate().unwrap();
+    let trust = |ca| {
+        fs::write(dir.join("all.pem"), recipe(ca)).unwrap();
+        own.reload().unwrap();
+        own.reload_revocations().unwrap();
+    };
+    fs::write(dir.join("lists"), recipe("of-other.crl")).unwrap();
+    trust("ca.pem");
+    assert!(
+        own.doubtful_revocations()
+            .unwrap()
+            .why
+            .contains("is missing")
+    );
+    own.check_revocations_are_of_own_ca().unwrap_err();
+
+    // `twin` has the name of the CA, and another key.
+    trust("twin.pem");
+    assert!(!own.is_revoked(&holder) && own.doubtful_revocations().is_none());
+    trust("ca.pem");
+    assert!(own.is_revoked(&holder));
+}
+
+#[test]
+fn revocations_that_cannot_be_saved_are_enforced_reported_and_saved_later() {
+    let dir = directory();
+    let (dir, kept) = (dir.path(), dir.path().join("data/kept"));
+    let own = with_lists(dir, recipe("version-2.crl")).unwrap();
+    own.keep_revocations_in(kept.clone()).unwrap();
+    assert!(own.is_revoked(&load(dir, "ca-true", "all").certificate().unwrap()));
+    assert_eq!(own.doubtful_revocations().unwrap().path, kept);
+
+    fs::create_dir(dir.join("data")).unwrap();
+    assert_eq!(own.reload_revocations(), Ok(false));
+    assert!(own.doubtful_revocations().is_none() && kept.exists());
 }
 
 #[tokio::test]
@@ -149,7 +234,7 @@ async fn a_bad_file_is_refused_with_the_cause_and_the_former_lists_stay() {
     fs::write(dir.path().join("lists"), recipe("empty.crl")).unwrap();
     assert_eq!(own.reload_revocations(), Ok(true));
     assert_eq!(own.reload_revocations(), Ok(false));
-    assert_eq!(revoked(dir.path(), &own).await, "");
+    assert_eq!(revoked(dir.path(), &own).await, "ca-true");
 }
 
 #[tokio::test]

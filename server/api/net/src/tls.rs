@@ -61,7 +61,26 @@ impl NodeTls {
     /// Like [`Self::load`], for a process that has only a client port, such as the proxy.
     pub fn load_for_clients(tls: &TlsConfig) -> Result<Self, FileError> {
         let clients = PortTls::of_clients(tls)?;
+        // Such a process has no data directory. So only the file can tell it what was revoked before its start.
+        if let Some(credentials) = &clients.credentials {
+            credentials.check_revocations_are_of_own_ca()?;
+        }
         Ok(Self::new(clients, PortTls::default(), Vec::new()))
+    }
+
+    /// Keeps the revocations of each port in a node's data directory, and adds those from before its start.
+    pub fn keep_revocations_in(&self, dir: &Path) -> Result<(), FileError> {
+        for (file, credentials) in [
+            ("revoked-clients", &self.clients.credentials),
+            ("revoked-peers", &self.peers.credentials),
+            ("revoked-calls", &self.peers.for_calls),
+        ] {
+            if let Some(credentials) = credentials {
+                credentials.keep_revocations_in(dir.join(file))?;
+            }
+        }
+        *self.file_problems.lock() = self.problems_in_use();
+        Ok(())
     }
 
     fn new(clients: PortTls, peers: PortTls, open_ports: Vec<String>) -> Self {

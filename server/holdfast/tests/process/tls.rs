@@ -7,6 +7,7 @@ pub mod ports;
 mod protocols;
 mod recipes;
 mod reloading;
+mod revoking;
 
 use std::{
     fs,
