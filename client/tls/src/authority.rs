@@ -4,11 +4,12 @@
 //!   ca.pem, ca-key.pem        the CA
 //!   NAME.pem, NAME-key.pem    a node or a client
 //!   issued/, revoked/         the records for revocations
-//!   revoked.crl               the revocation list
+//!   revoked.crl               the revocation lists
 //! ```
 //!
 //! Keys are ECDSA P-256, and only the file's owner can read them. Each file is replaced atomically.
 
+mod lists;
 mod records;
 
 use std::{
@@ -25,9 +26,9 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{GeneralName, GeneralSubtree};
+use x509_parser::prelude::{GeneralName, GeneralSubtree, X509Certificate};
 
-pub use self::records::{LIST_FILE, Revoked};
+pub use self::{lists::LIST_FILE, records::Revoked};
 use crate::{Files, certificate::parse_whole, error::FileError, pem};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -88,7 +89,10 @@ pub enum Holder<'a> {
 /// A certificate authority with its private key, which can issue certificates.
 pub struct Authority {
     dir: PathBuf,
-    certificate: CertificateDer<'static>,
+    /// The CAs in `ca.pem`. There are two while the CA is changed.
+    trusted: Vec<CertificateDer<'static>>,
+    /// The place in `trusted` of the CA whose key is here.
+    own: usize,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -113,15 +117,26 @@ impl Authority {
         let pair = pair.map_err(|_| FileError::new(&key, "the key must be in PKCS#8 format"))?;
         // `ca.pem` may hold an old and a new CA, so find the certificate that matches the key.
         let public = pair.public_key_raw();
-        let mut certificates = certificates.iter();
-        let own = certificates.find(|der| der.windows(public.len()).any(|part| part == public));
+        let mut all = certificates.iter();
+        let own = all.position(|der| der.windows(public.len()).any(|part| part == public));
         let own = own.ok_or_else(|| FileError::new(&key, "the key does not belong to ca.pem"))?;
-        let issuer = Issuer::from_ca_cert_der(own, pair);
+        let issuer = Issuer::from_ca_cert_der(&certificates[own], pair);
         Ok(Self {
             dir: dir.to_owned(),
-            certificate: own.clone(),
             issuer: issuer.map_err(|error| FileError::new(&cert, error))?,
+            trusted: certificates,
+            own,
         })
+    }
+
+    fn certificate(&self) -> &CertificateDer<'static> {
+        &self.trusted[self.own]
+    }
+
+    /// Returns the place in `ca.pem` of the first CA that has signed something.
+    fn signer(&self, has_signed: impl Fn(&X509Certificate<'_>) -> Option<bool>) -> Option<usize> {
+        let mut cas = self.trusted.iter().map(|der| parse_whole(der));
+        cas.position(|ca| ca.is_some_and(|ca| has_signed(&ca) == Some(true)))
     }
 
     /// Issues a certificate with a new key, valid until `until`, and writes both files. Overwrites existing files.
@@ -142,7 +157,7 @@ impl Authority {
             usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             hosts.extend_from_slice(given);
             hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-            hosts.extend(may_issue_peer_host(&self.certificate).then(|| PEER_HOST.to_owned()));
+            hosts.extend(may_issue_peer_host(self.certificate()).then(|| PEER_HOST.to_owned()));
         }
         let mut params = params(name, hosts, until).map_err(failed)?;
         params.is_ca = IsCa::ExplicitNoCa;

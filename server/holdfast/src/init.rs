@@ -65,8 +65,8 @@ pub struct InitArgs {
     /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
     #[arg(long)]
     add: bool,
-    /// Drop these nodes from an existing DIR, after `holdfastctl node remove`. The other nodes then join through each
-    /// other
+    /// Drop these nodes from an existing DIR and revoke their certificates, after `holdfastctl node remove`. The other
+    /// nodes then join through each other
     #[arg(long, value_name = "node-N", value_delimiter = ',', conflicts_with_all = ["add", "renew", "nodes", "restore_from", "domain", "backup_to"])]
     remove: Vec<String>,
     /// Replace the certificates of all nodes and of the user root in an existing DIR, and give the nodes its
@@ -122,7 +122,10 @@ pub fn run(args: &InitArgs, warnings: &mut Vec<String>) -> Result<String> {
     let (nodes, files) = if args.renew {
         (renew(dir, warnings)?, "new certificates")
     } else if !args.remove.is_empty() {
-        (remove::nodes(dir, &args.remove, warnings)?, "settings")
+        (
+            remove::nodes(dir, &args.remove, warnings)?,
+            "settings and revocations",
+        )
     } else if args.add {
         (add(dir, &args.nodes)?, "settings and certificates")
     } else if let Some(from) = &args.restore_from
@@ -244,6 +247,7 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
         let settings = cluster.joiner(number, machine, &endpoints);
         added.push(Node::new(number, settings)?);
     }
+    revocation::refresh_list(dir, &ca)?;
     added.iter().try_for_each(|node| node.write(dir, &ca))?;
     write_ctl(dir, nodes.iter().chain(&added))?;
     extend_cluster_file(dir, &nodes, &added)?;

@@ -7,6 +7,8 @@
 //! - A renewal overwrites `NAME.pem`, but the former certificate stays valid. So each one has a record, and the
 //!   revocation of a name covers them all.
 //! - A record is never changed or removed. The list is made from the records, so its loss takes no revocation back.
+//! - Another CA in `ca.pem` is still trusted, and cannot sign a list here. So a certificate of it counts as revoked only
+//!   if an earlier list has it. Otherwise the revocation, or the new list, is refused.
 
 use std::{
     collections::BTreeMap,
@@ -16,19 +18,19 @@ use std::{
     time::SystemTime,
 };
 
-use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams};
-use x509_validator::CertificateExt;
-
-use super::{Authority, BACKDATED_BY, CA_VALIDITY, paths, write};
+use super::{
+    Authority,
+    lists::{LIST_FILE, List},
+    paths, write,
+};
 use crate::{
     algorithms,
     certificate::{common_name, parse_whole, time},
     error::FileError,
     pem,
+    revocation::kept::to_hex,
 };
 
-/// The name of the revocation list in the directory of a CA.
-pub const LIST_FILE: &str = "revoked.crl";
 const ISSUED: &str = "issued";
 const REVOKED: &str = "revoked";
 
@@ -43,8 +45,10 @@ pub struct Revoked {
     pub not_after: SystemTime,
 }
 
-/// A certificate that this CA has signed.
+/// A certificate that a CA in `ca.pem` has signed.
 struct Record {
+    /// The place of that CA in `ca.pem`.
+    signer: usize,
     /// The PEM text of the certificate.
     pem: String,
     name: String,
@@ -52,39 +56,38 @@ struct Record {
     not_after: SystemTime,
 }
 
-impl Record {
-    fn serial_text(&self) -> String {
-        self.serial
-            .iter()
-            .map(|byte| format!("{byte:02X}"))
-            .collect()
-    }
-}
-
 impl Authority {
     /// Revokes all certificates that were issued for a name, and writes the list. Returns them, the oldest first.
     pub fn revoke_name(&self, name: &str) -> Result<Vec<Revoked>, FileError> {
+        self.revoke_names(&[name])
+    }
+
+    /// Like [`Self::revoke_name`]. If one name cannot be revoked, none is.
+    pub fn revoke_names(&self, names: &[&str]) -> Result<Vec<Revoked>, FileError> {
         let mut issued =
             Vec::from_iter(self.records(ISSUED)?.into_iter().map(|(record, _)| record));
-        // Also read the current certificate file, because older versions of this tool kept no records.
-        let current = paths(&self.dir, name).0;
-        if current.exists() {
-            issued.extend(self.record_of(&read(&current)?));
+        for name in names {
+            // Also read the current certificate file, because older versions of this tool kept no records.
+            let current = paths(&self.dir, name).0;
+            if current.exists() {
+                issued.extend(self.record_of(&read(&current)?));
+            }
+            if issued.iter().all(|record| record.name != *name) {
+                let why = format!(
+                    "this CA knows no certificate of {name:?}; if you have a copy, give it with --file"
+                );
+                return Err(FileError::new(&self.dir, why));
+            }
         }
-        issued.retain(|record| record.name == name);
-        if issued.is_empty() {
-            let why = format!(
-                "this CA knows no certificate of {name:?}; if you have a copy, give it with --file"
-            );
-            return Err(FileError::new(&self.dir, why));
-        }
+        issued.retain(|record| names.contains(&&*record.name));
         self.revoke(issued)
     }
 
     /// Revokes the first certificate in a PEM file, and writes the list.
     pub fn revoke_file(&self, file: &Path) -> Result<Vec<Revoked>, FileError> {
         let text = read(file)?;
-        if first_der(&text).unwrap_or_default()[..] == self.certificate[..] {
+        let der = first_der(&text).unwrap_or_default();
+        if self.trusted.iter().any(|ca| ca[..] == der[..]) {
             let why = "is the CA itself; docs/security.md has the steps to change the CA";
             return Err(FileError::new(file, why));
         }
@@ -98,40 +101,49 @@ impl Authority {
         self.revoke(vec![record])
     }
 
-    /// Returns whether this CA has revoked any certificate.
+    /// Returns whether a CA in `ca.pem` has revoked any certificate.
     pub fn has_revoked(&self) -> Result<bool, FileError> {
-        Ok(!self.records(REVOKED)?.is_empty())
+        let is_listed = self
+            .earlier_lists(&[])
+            .iter()
+            .any(|it| !it.serials.is_empty());
+        Ok(!self.records(REVOKED)?.is_empty() || is_listed)
     }
 
-    /// Signs the list of all revoked certificates, which may be empty. Returns the path of its file.
+    /// Writes the lists of all revoked certificates, which may be empty. Returns the path of their file.
     pub fn write_list(&self) -> Result<PathBuf, FileError> {
-        let (path, now) = (self.dir.join(LIST_FILE), SystemTime::now());
-        let revoked = self.records(REVOKED)?.into_iter();
-        let revoked = revoked.map(|(record, since)| RevokedCertParams {
-            serial_number: record.serial.into(),
-            revocation_time: since.into(),
-            reason_code: None,
-            invalidity_date: None,
-        });
-        let revoked_certs = Vec::from_iter(revoked);
-        let ca = parse_whole(&self.certificate);
-        let key_id = ca.as_ref().and_then(|ca| ca.subject_key_identifier());
-        let params = CertificateRevocationListParams {
-            this_update: (now - BACKDATED_BY).into(),
-            // The list changes only by a revocation, so it needs no renewal while the CA is valid.
-            next_update: (now + CA_VALIDITY).into(),
-            // Number the list by its count of revocations. They are never removed, so a newer list has a higher number.
-            crl_number: (revoked_certs.len() as u64 + 1).into(),
-            issuing_distribution_point: None,
-            revoked_certs,
-            key_identifier_method: key_id.map_or(KeyIdMethod::Sha256, |id| {
-                KeyIdMethod::PreSpecified(id.to_vec())
-            }),
-        };
-        let signed = params.signed_by(&self.issuer).and_then(|list| list.pem());
-        let text = signed.map_err(|error| FileError::new(&path, error))?;
-        write(&path, &text, 0o644)?;
-        Ok(path)
+        self.write_list_with(&[])
+    }
+
+    /// Like [`Self::write_list`], and keeps the revocations in these copies of the file too.
+    pub fn write_list_with(&self, copies: &[PathBuf]) -> Result<PathBuf, FileError> {
+        let (earlier, mut serials) = (self.earlier_lists(copies), BTreeMap::new());
+        for (record, since) in self.records(REVOKED)? {
+            self.check_can_revoke(&record, &earlier)?;
+            if record.signer == self.own {
+                serials.insert(record.serial, since);
+            }
+        }
+        self.write_lists(serials, earlier)
+    }
+
+    /// Fails if a certificate would stay valid, because only another CA in `ca.pem` can list it.
+    fn check_can_revoke(&self, record: &Record, earlier: &[List]) -> Result<(), FileError> {
+        let has_it =
+            |it: &List| it.signer == record.signer && it.serials.contains_key(&record.serial);
+        let has_expired = record.not_after < SystemTime::now();
+        if record.signer == self.own || has_expired || earlier.iter().any(has_it) {
+            return Ok(());
+        }
+        let ca = parse_whole(&self.trusted[record.signer]).map(|it| common_name(&it));
+        let why = format!(
+            "cannot revoke the certificate {} of {:?}, because ca-key.pem is not the key of its CA {:?}; append a \
+             list of that CA which has it to this file, or remove that CA from ca.pem",
+            to_hex(&record.serial),
+            record.name,
+            ca.unwrap_or_default()
+        );
+        Err(FileError::new(&self.dir.join(LIST_FILE), why))
     }
 
     /// Records a new certificate, and the one in the file that it will replace.
@@ -144,10 +156,12 @@ impl Authority {
     }
 
     fn revoke(&self, records: Vec<Record>) -> Result<Vec<Revoked>, FileError> {
-        let mut revoked = BTreeMap::new();
+        let (earlier, mut revoked) = (self.earlier_lists(&[]), BTreeMap::new());
+        let mut all = records.iter();
+        all.try_for_each(|record| self.check_can_revoke(record, &earlier))?;
         for record in records {
             self.keep(REVOKED, &record)?;
-            let (serial, not_after) = (record.serial_text(), record.not_after);
+            let (serial, not_after) = (to_hex(&record.serial), record.not_after);
             let name = record.name;
             revoked.insert(
                 (not_after, serial.clone()),
@@ -165,14 +179,14 @@ impl Authority {
     fn keep(&self, folder: &str, record: &Record) -> Result<(), FileError> {
         let folder = self.dir.join(folder);
         fs::create_dir_all(&folder).map_err(|error| FileError::new(&folder, error))?;
-        let path = folder.join(format!("{}.pem", record.serial_text()));
+        let path = folder.join(format!("{}.pem", to_hex(&record.serial)));
         if path.exists() {
             return Ok(());
         }
         write(&path, &record.pem, 0o644)
     }
 
-    /// Returns the records of this CA in a folder, each with the time at which it was written.
+    /// Returns the records of the CAs in `ca.pem` in a folder, each with the time at which it was written.
     fn records(&self, folder: &str) -> Result<Vec<(Record, SystemTime)>, FileError> {
         let folder = self.dir.join(folder);
         let entries = match fs::read_dir(&folder) {
@@ -192,7 +206,7 @@ impl Authority {
             let written = written.map_err(|error| FileError::new(&path, error))?;
             match self.record_of(&text) {
                 Some(record) => records.push((record, written)),
-                // Skip the records of another CA that used this directory earlier.
+                // Skip the records of a former CA that is no longer trusted.
                 None if self.is_of_other_issuer(&text) == Some(true) => {}
                 // Fail, because skipping the record would leave its certificate unrevoked.
                 None => {
@@ -206,25 +220,23 @@ impl Authority {
 
     fn is_of_other_issuer(&self, text: &str) -> Option<bool> {
         let der = first_der(text)?;
-        let (ca, parsed) = (parse_whole(&self.certificate)?, parse_whole(&der)?);
+        let (ca, parsed) = (parse_whole(self.certificate())?, parse_whole(&der)?);
         Some(ca.subject().as_raw() != parsed.issuer().as_raw())
     }
 
-    /// Parses a PEM text into a record. Returns `None` if the text has no certificate that this CA has signed.
+    /// Parses a PEM text into a record. Returns `None` if the text has no certificate that a CA in `ca.pem` has signed.
     fn record_of(&self, text: &str) -> Option<Record> {
         let der = first_der(text)?;
-        let (ca, parsed) = (parse_whole(&self.certificate)?, parse_whole(&der)?);
+        let parsed = parse_whole(&der)?;
         let (signed, signature) = (
             parsed.tbs_certificate.as_ref(),
             parsed.signature_value.as_ref(),
         );
-        let is_signed = algorithms::is_signed(
-            &parsed.signature_algorithm,
-            ca.public_key(),
-            signed,
-            signature,
-        )?;
-        is_signed.then(|| Record {
+        let algorithm = &parsed.signature_algorithm;
+        let signer =
+            self.signer(|ca| algorithms::is_signed(algorithm, ca.public_key(), signed, signature));
+        Some(Record {
+            signer: signer?,
             pem: text.to_owned(),
             name: common_name(&parsed),
             serial: parsed.serial.to_bytes_be(),
@@ -296,6 +308,45 @@ mod tests {
         fs::remove_file(dir.join(LIST_FILE)).unwrap();
         assert_eq!(ca.revoke_name("other").unwrap().len(), 1);
         assert_eq!(refused(dir, all), [true, true, false, true]);
+    }
+
+    #[test]
+    fn a_former_ca_keeps_its_revocations_while_it_is_trusted_and_gets_no_new_ones() {
+        let [dir, old, new] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let [dir, old, new] = [&dir, &old, &new].map(|it| it.path());
+        let text = |dir: &Path, name: &str| fs::read_to_string(dir.join(name)).unwrap();
+        let ca = Authority::open(dir).unwrap();
+        let [leaked, of_old] = ["leaked", "app"].map(|name| issue(&ca, name));
+        ca.revoke_name("leaked").unwrap();
+        for name in ["ca.pem", "ca-key.pem", "app.pem", LIST_FILE] {
+            fs::copy(dir.join(name), old.join(name)).unwrap();
+        }
+
+        Authority::open(new).unwrap();
+        fs::write(
+            dir.join("ca.pem"),
+            text(old, "ca.pem") + &text(new, "ca.pem"),
+        )
+        .unwrap();
+        fs::copy(new.join("ca-key.pem"), dir.join("ca-key.pem")).unwrap();
+        let ca = Authority::open(dir).unwrap();
+        let [of_new, other] = ["app", "other"].map(|name| issue(&ca, name));
+        let all = [&leaked, &of_old, &of_new, &other];
+        let cannot = |error: FileError| assert!(error.why.contains("cannot revoke"), "{error}");
+        cannot(ca.revoke_names(&["other", "app"]).unwrap_err());
+        ca.write_list().unwrap();
+        assert_eq!(refused(dir, all), [true, false, false, false]);
+
+        fs::remove_file(dir.join(LIST_FILE)).unwrap();
+        cannot(ca.write_list().unwrap_err());
+        Authority::open(old).unwrap().revoke_name("app").unwrap();
+        ca.write_list_with(&[old.join(LIST_FILE)]).unwrap();
+        assert_eq!(ca.revoke_name("app").unwrap().len(), 2);
+        assert_eq!(refused(dir, all), [true, true, true, false]);
+
+        fs::copy(new.join("ca.pem"), dir.join("ca.pem")).unwrap();
+        Authority::open(dir).unwrap().write_list().unwrap();
+        assert_eq!(refused(dir, all), [false, false, true, false]);
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(super) fn key_of<'a>(ca: &'a X509Certificate<'_>) -> &'a [u8] {
 }
 
 /// Returns whether a list of this issuer applies to the certificates of a CA.
-pub(crate) fn has_name(ca: &X509Certificate<'_>, issuer: &X509Name<'_>) -> bool {
+pub(super) fn has_name(ca: &X509Certificate<'_>, issuer: &X509Name<'_>) -> bool {
     Name::of(ca.subject())
         .in_lists()
         .contains(&Name::of(issuer))

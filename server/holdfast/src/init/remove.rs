@@ -2,20 +2,22 @@
 //!
 //! - The list of founders identifies a cluster, so it cannot be shortened. If a founder is removed, the other nodes get
 //!   `cluster.join` instead. A node that has data does not need either list.
+//! - The certificates of the dropped nodes are revoked. Otherwise such a machine could join again with an empty disk.
 //! - The folders of the dropped nodes move last. So running an interrupted command again completes it.
 
 use std::{fs, io::ErrorKind, path::Path};
 
+use holdfast_tls::authority::LIST_FILE;
 use toml::{Table, Value};
 
 use super::{
-    Node, Result, SETTINGS_FILE, at, endpoints, open, refused, replace, restore::set_aside, texts,
-    write_ctl,
+    Node, Result, SETTINGS_FILE, at, endpoints, open, refused, replace, restore::set_aside,
+    revocation, texts, write_ctl,
 };
 
 /// Removes the nodes with these names, and returns the remaining nodes.
 pub fn nodes(dir: &Path, names: &[String], warnings: &mut Vec<String>) -> Result<Vec<Node>> {
-    let (_, mut existing) = open(dir)?;
+    let (ca, mut existing) = open(dir)?;
     let mut numbers = Vec::new();
     for name in names {
         let number = name.strip_prefix("node-").and_then(|it| it.parse().ok());
@@ -45,12 +47,22 @@ pub fn nodes(dir: &Path, names: &[String], warnings: &mut Vec<String>) -> Result
         } else {
             joining(&node.settings, &node.config.node.name, &join).map_err(refused)?
         };
-        present.push(Node::new(*number, settings)?);
+        let mut node = Node::new(*number, settings)?;
+        node.add_revocation_list()?;
+        present.push(node);
     }
 
+    revocation::refresh_list(dir, &ca)?;
+    ca.revoke_names(&Vec::from_iter(names.iter().map(String::as_str)))?;
+    let list = revocation::shared_list(dir, &ca)?;
+    let list = fs::read(&list).map_err(at(&list))?;
     for node in &present {
         let folder = dir.join(&node.name);
+        if revocation::reads_list(&node.config.tls) {
+            replace(&folder.join("certs").join(LIST_FILE), &list, 0o600)?;
+        }
         node.save_settings(&folder)?;
+        warnings.extend(revocation::warnings(&node.name, &node.config.tls));
         // Update the script `install` too, because an older version of it refuses the changed node lists.
         replace(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
     }
@@ -61,7 +73,7 @@ pub fn nodes(dir: &Path, names: &[String], warnings: &mut Vec<String>) -> Result
     if !folders.is_empty() {
         let kept_in = dir.join(set_aside(dir, folders.iter().copied())?);
         warnings.push(format!(
-            "the files of {} are now in {}. A removed node can join again until you revoke its certificate",
+            "the files of {} are now in {}. Each node refuses their certificates after its `install`",
             folders.join(", "),
             kept_in.display()
         ));

@@ -1,6 +1,7 @@
 //! `init DIR --restore-from` for an existing DIR: prepares the nodes of a lost cluster to start from its backup.
 //!
-//! The CA is kept, so all client certificates and all revocations stay valid.
+//! The CA is kept, so all client certificates and all revocations stay valid. If other machines are given, the
+//! certificates of the former ones are revoked, so that a lost machine cannot join the new cluster.
 
 use std::{fs, path::Path};
 
@@ -37,13 +38,17 @@ pub fn prepare(args: &InitArgs, from: &str, warnings: &mut Vec<String>) -> Resul
         }
         return Ok(former);
     }
+    former[0].add_revocation_list()?;
     let nodes = successors(args, &former[0])?;
     warnings.extend(nodes[0].config.warnings());
     revocation::refresh_list(dir, &ca)?;
     let folders = former.iter().map(|it| it.name.as_str());
+    ca.revoke_names(&Vec::from_iter(folders.clone()))?;
+    warnings.extend(revocation::warnings(&nodes[0].name, &nodes[0].config.tls));
     let kept_in = set_aside(dir, folders.chain(["cluster.toml"]))?;
     warnings.push(format!(
-        "all nodes get the settings of {}; the former folders and cluster.toml are now in {}",
+        "all nodes get the settings of {}; the former certificates are revoked, and their folders and \
+         cluster.toml are now in {}",
         former[0].name,
         dir.join(kept_in).display()
     ));

@@ -1,9 +1,12 @@
-//! Adds the CA's certificate revocation list to the settings of a node.
+//! Gives the CA's revocation list to the nodes: to their settings, and to their folders.
 //!
 //! An older `init` wrote settings without the list. It is added only after the first revocation, because the change
 //! needs a restart of the node. The script `install` accepts exactly this change on a node that has data.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use holdfast_server::config::{Config, TlsConfig};
 use holdfast_tls::{
@@ -36,8 +39,7 @@ pub fn reads_list(tls: &TlsConfig) -> bool {
     ports.any(|(_, path, _)| path == Path::new(INSTALLED))
 }
 
-/// Returns the path of the revocation list that all nodes get. Signs a new list only if none exists, because each
-/// signature differs, and `status` warns about nodes whose files differ.
+/// Returns the path of the revocation list that all nodes get.
 pub fn shared_list(dir: &Path, ca: &Authority) -> Result<PathBuf, FileError> {
     let path = dir.join("ca").join(LIST_FILE);
     if path.exists() {
@@ -46,11 +48,15 @@ pub fn shared_list(dir: &Path, ca: &Authority) -> Result<PathBuf, FileError> {
     ca.write_list()
 }
 
-/// Regenerates an existing revocation list from the CA's records, in case it is damaged or outdated. All nodes must
-/// then get it.
+/// Writes an existing revocation list again, in case it is damaged or outdated. It keeps what the nodes' folders have,
+/// because `ca/` may have been replaced by that of a new CA, or by an older copy.
 pub fn refresh_list(dir: &Path, ca: &Authority) -> Result<(), FileError> {
-    if dir.join("ca").join(LIST_FILE).exists() {
-        ca.write_list()?;
+    let folders = fs::read_dir(dir).into_iter().flatten().flatten();
+    let copies = folders.map(|it| it.path().join("certs").join(LIST_FILE));
+    let mut copies = Vec::from_iter(copies.filter(|it| it.exists()));
+    copies.sort();
+    if !copies.is_empty() || dir.join("ca").join(LIST_FILE).exists() {
+        ca.write_list_with(&copies)?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `holdfast init`, without running nodes. `docs::getting_started` starts a cluster from its files.
 
 mod install;
+mod revocations;
 
 use std::{
     collections::BTreeMap,
@@ -277,9 +278,7 @@ fn a_renewal_replaces_only_certificates_and_ctl_and_follows_a_new_address() {
     desk.init("prod --renew");
     let is_renewed = |path: &Path| {
         let name = path.file_name().unwrap().to_str().unwrap();
-        name.starts_with("node")
-            || name.starts_with("root")
-            || ["ctl", "revoked.crl"].contains(&name)
+        name.starts_with("node") || name.starts_with("root") || name == "ctl"
     };
     let mut after = desk.files();
     after.retain(|path, _| !path.starts_with(desk.path("ca/issued")));
