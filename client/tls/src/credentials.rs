@@ -3,6 +3,7 @@
 //! A reload replaces all three or none, so a new certificate is not used before its key has been written. Revocation
 //! lists are reloaded separately, so a bad list cannot block a renewal, nor a bad certificate a revocation.
 
+mod connections;
 mod issuers;
 
 use std::{
@@ -12,9 +13,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::{
-    ClientConfig, CommonState, RootCertStore,
+    ClientConfig, RootCertStore,
     pki_types::{CertificateDer, UnixTime},
     server::Acceptor,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -22,13 +23,14 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
+use self::connections::Connections;
 use crate::{
     algorithms::PROVIDER,
     certificate::{Certificate, parse_whole},
     error::{FileError, KEYS, REMEDY, explain_refusal, has_given_up},
     pem,
     protocols::{Protocols, ServerConfigs},
-    revocation::{Revocation, Revocations},
+    revocation::Revocations,
     verifier::{Authorities, Purpose, ServerVerifier, Verifies, unsupported_key},
 };
 
@@ -55,6 +57,7 @@ pub struct Credentials {
     loaded: RwLock<Arc<Loaded>>,
     revocations: Option<Arc<Revocations>>,
     protocols: Protocols,
+    connections: Mutex<Connections>,
 }
 
 impl fmt::Debug for Credentials {
@@ -91,6 +94,7 @@ impl Credentials {
             loaded: RwLock::new(Arc::new(loaded)),
             revocations,
             protocols,
+            connections: Mutex::default(),
         };
         this.reload_revocations()?;
         Ok(Arc::new(this))
@@ -130,17 +134,6 @@ impl Credentials {
         lists.is_some_and(|it| it.has(certificate))
     }
 
-    /// Tracks the certificate of a connection's other side, so that a later revocation can end the connection.
-    pub fn revocation(&self, connection: &CommonState) -> Revocation {
-        let lists = self
-            .revocations
-            .as_ref()
-            .zip(connection.peer_certificates());
-        lists.map_or_else(Revocation::default, |(lists, chain)| {
-            lists.follow(chain.iter().map(|link| &link[..]))
-        })
-    }
-
     /// Returns the file of the revocation lists, and the earliest date at which one of them should be replaced.
     pub fn next_revocation_update(&self) -> Option<(&Path, SystemTime)> {
         self.revocations.as_ref()?.next_update()
@@ -166,6 +159,7 @@ impl Credentials {
             loaded: RwLock::new(Arc::new(loaded)),
             revocations: self.revocations.clone(),
             protocols: self.protocols.clone(),
+            connections: Mutex::default(),
         };
         check(&new)?;
         *self.loaded.write() = new.loaded.into_inner();

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Certificates are checked only in the handshake. So reloaded files apply to new connections, and existing ones stay
-//! open. Only a revocation ends an open connection.
+//! open. Only a revocation, or the removal of a CA, ends an open connection.
 
 mod algorithms;
 #[cfg(feature = "authority")]

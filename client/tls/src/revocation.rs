@@ -287,7 +287,10 @@ impl Revocations {
     }
 
     /// Registers a connection's certificate and intermediates, so that a later revocation ends the connection.
-    pub(crate) fn follow<'a>(&self, chain: impl Iterator<Item = &'a [u8]>) -> Revocation {
+    pub(crate) fn follow<'a>(
+        &self,
+        chain: impl Iterator<Item = &'a [u8]>,
+    ) -> oneshot::Receiver<()> {
         let ids: Vec<_> = chain.filter_map(id).collect();
         let (revoke, revoked) = oneshot::channel();
         let mut state = self.state.lock();
@@ -297,7 +300,7 @@ impl Revocations {
         } else {
             state.connections.push((ids, revoke));
         }
-        Revocation::on(revoked)
+        revoked
     }
 
     pub(crate) fn has(&self, certificate: &Certificate) -> bool {

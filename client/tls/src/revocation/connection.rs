@@ -1,6 +1,4 @@
-//! Ends a connection when the certificate of its other side is revoked.
-//!
-//! Without a revocation file, a read or a write costs one more branch.
+//! Ends a connection when the certificate of its other side is revoked, or its CA is no longer trusted.
 
 use std::{
     io::{self, IoSlice},
@@ -17,15 +15,16 @@ use tokio::{
 /// revocation.
 #[derive(Debug, Default)]
 pub struct Revocation {
-    /// Receives the notice of a revocation. `None` once the channel has delivered it or was closed.
-    notice: Option<oneshot::Receiver<()>>,
+    /// Receive the notices from the revocation lists and from the CAs. Each is `None` once its channel has delivered
+    /// the notice or was closed.
+    notices: [Option<oneshot::Receiver<()>>; 2],
     is_revoked: bool,
 }
 
 impl Revocation {
-    pub(super) fn on(notice: oneshot::Receiver<()>) -> Self {
+    pub(crate) fn on(notices: [Option<oneshot::Receiver<()>>; 2]) -> Self {
         Self {
-            notice: Some(notice),
+            notices,
             is_revoked: false,
         }
     }
@@ -33,10 +32,13 @@ impl Revocation {
     /// Fails if the certificate has been revoked.
     #[inline]
     pub fn check(&mut self) -> io::Result<()> {
-        if let Some(notice) = &mut self.notice {
-            match notice.try_recv() {
-                Err(oneshot::error::TryRecvError::Empty) => {}
-                ended => (self.notice, self.is_revoked) = (None, ended.is_ok()),
+        for slot in &mut self.notices {
+            match slot.as_mut().map(oneshot::Receiver::try_recv) {
+                None | Some(Err(oneshot::error::TryRecvError::Empty)) => {}
+                Some(ended) => {
+                    *slot = None;
+                    self.is_revoked |= ended.is_ok();
+                }
             }
         }
         self.verdict()
@@ -45,10 +47,13 @@ impl Revocation {
     /// Like [`Self::check`], but a later revocation also wakes the task.
     #[inline]
     fn poll(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if let Some(notice) = &mut self.notice
-            && let Poll::Ready(ended) = Pin::new(notice).poll(cx)
-        {
-            (self.notice, self.is_revoked) = (None, ended.is_ok());
+        for slot in &mut self.notices {
+            if let Some(notice) = slot
+                && let Poll::Ready(ended) = Pin::new(notice).poll(cx)
+            {
+                *slot = None;
+                self.is_revoked |= ended.is_ok();
+            }
         }
         self.verdict()
     }
@@ -56,7 +61,8 @@ impl Revocation {
     #[inline]
     fn verdict(&self) -> io::Result<()> {
         if self.is_revoked {
-            let why = "the certificate of the other side is revoked";
+            let why =
+                "the certificate of the other side is revoked, or its CA is no longer trusted";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Tests the revocation lists that `openssl ca -gencrl` makes.
 
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use holdfast_testing::certificates::recipe;
 use holdfast_tls::{Credentials, Dialer, FileError, Revocable};
@@ -260,4 +260,28 @@ async fn a_revocation_ends_only_the_connections_of_its_certificate() {
     assert!(matches!(reading.await.unwrap(), (Err(_), Err(_))));
     client.write_u8(7).await.unwrap();
     assert_eq!(kept.read_u8().await.unwrap(), 7);
+}
+
+#[tokio::test]
+async fn the_removal_of_a_ca_ends_only_the_connections_of_its_certificates() {
+    let dir = directory();
+    let own = load(dir.path(), "plain", "all");
+    let connect = async |name| {
+        let (socket, accepted) = sockets().await;
+        let client = Dialer::ToHost(load(dir.path(), name, "all"));
+        let (served, _) = tokio::join!(own.accept(accepted), client.secure("localhost", socket));
+        own.revocation(served.unwrap().get_ref().1)
+    };
+    let mut open = Vec::new();
+    for name in ["plain", "v1-below", "ca-true-client", "self", "self"] {
+        open.push(connect(name).await);
+    }
+    assert_eq!(own.end_untrusted_connections(Duration::ZERO), 0);
+
+    fs::write(dir.path().join("all.pem"), recipe("ca.pem")).unwrap();
+    own.reload().unwrap();
+    assert_eq!(own.end_untrusted_connections(Duration::MAX), 0);
+    assert_eq!(own.end_untrusted_connections(Duration::ZERO), 2);
+    let stay = Vec::from_iter(open.iter_mut().map(|it| it.check().is_ok()));
+    assert_eq!(stay, [true, true, true, false, false]);
 }

@@ -12,6 +12,9 @@ pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the TLS files are checked for changes.
 pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// How long connections stay open after their CA has left the CA file. A file that is written in steps lacks a CA for a
+/// moment. At the bound: they are closed.
+pub const REMOVED_CA_CONNECTED_MAX: Duration = Duration::from_secs(10);
 /// The interval at which valid, unchanged TLS files are verified again.
 pub const TLS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The node warns about a certificate that expires within this time.

@@ -240,6 +240,15 @@ impl NodeTls {
             reload_revocations("calls", calls),
             reload_revocations("clients", clients),
         ];
+        for credentials in self.credentials() {
+            let count = credentials.end_untrusted_connections(limits::REMOVED_CA_CONNECTED_MAX);
+            if count > 0 {
+                tracing::warn!(
+                    count,
+                    "connections of a CA that is no longer trusted are closed"
+                );
+            }
+        }
         // Skip the checks if the files are unchanged and were checked recently. Verifying their signatures every time
         // would be a tenth of an idle node's work.
         let is_unchanged = reloads.iter().all(|it| *it == Ok(false));

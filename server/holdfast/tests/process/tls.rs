@@ -213,8 +213,11 @@ mod slow {
             }
             let mut history = steady.stop().await;
 
-            // Only new connections show that the new certificates work, and that the old CA is not needed.
+            // The nodes close the connections that they have made with the old CA, and connect again.
             let load = cluster.load(6).await;
+            let closed = ["connections of a CA that is no longer trusted are closed"];
+            cluster.until_logged(1, 0, &closed).await;
+            load.until_more(50).await;
             let leader = cluster.leader().await;
             cluster.node_mut(leader).kill9();
             load.until_more(50).await;
