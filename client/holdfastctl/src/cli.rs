@@ -137,9 +137,10 @@ pub enum Command {
     Defrag(Targets),
     /// Copy keys to another cluster or keyspace, and follow their changes
     ///
-    /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Each revision is applied
-    /// atomically if it fits into one transaction. If the source compacts revisions that are not mirrored yet, the
-    /// command fails; with --prune it compares all keys again.
+    /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Keys that only the
+    /// destination has fail the command, unless --prune or --keep-extra is given. After the first copy, each revision is
+    /// applied atomically. If the source compacts revisions that are not mirrored yet, the command fails; with --prune
+    /// it compares all keys again.
     ///
     /// With --keep-revisions, each revision of the source becomes the same revision of the destination, and any other
     /// write to the destination stops the command. To fill an empty keyspace, it first puts and deletes the key

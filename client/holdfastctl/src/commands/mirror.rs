@@ -17,7 +17,9 @@ mod destination;
 mod follow;
 mod leases;
 mod lockstep;
+mod plan;
 mod progress;
+mod read;
 mod revisions;
 mod rollback;
 
@@ -36,6 +38,7 @@ use self::{
     progress::Progress,
     revisions::RaiseMode,
 };
+use super::restore::accounts::is_protected;
 use crate::{
     args::{Global, duration, name_and_password, tls_files},
     exit::{Code, Failure, warn},
@@ -46,11 +49,12 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 
 /// The flags with which the destination cannot have the revisions of the source.
-const PARTIAL_COPY_FLAGS: [&str; 7] = [
+const PARTIAL_COPY_FLAGS: [&str; 8] = [
     "prefix",
     "dest_prefix",
     "no_dest_prefix",
     "prune",
+    "keep_extra",
     "leases",
     "raise_revision",
     "state_key",
@@ -96,6 +100,9 @@ pub struct MirrorArgs {
     /// Delete keys under the destination prefix that the source does not have
     #[arg(long)]
     prune: bool,
+    /// Keep such keys. They include those that the source has deleted while no mirror ran
+    #[arg(long, conflicts_with = "prune")]
+    keep_extra: bool,
     /// What to do with keys that have a lease
     #[arg(long, value_enum, default_value_t = LeaseMode::Copy)]
     leases: LeaseMode,
@@ -115,6 +122,9 @@ pub struct MirrorArgs {
     /// How long the source must take no write before the switch
     #[arg(long, requires = "switch", default_value = "3s", value_parser = duration, value_name = "TIME")]
     quiet_for: Duration,
+    /// Copy keys that authentication protects in the source to a destination without authentication
+    #[arg(long)]
+    no_users: bool,
     /// Exit when the destination has caught up
     #[arg(long)]
     once: bool,
@@ -137,6 +147,8 @@ struct Mirror<'a> {
     latest_revision: i64,
     /// The destination is known to be compacted up to at least this revision.
     raised_to: i64,
+    /// Whether the destination had old versions when the mirror started. A raise of its revision would erase them.
+    had_history: bool,
     copying: Option<Copying>,
     /// The newest version of a key that was read from the source. A source that still has it has not gone back.
     witness: Option<KeyValue>,
@@ -177,6 +189,14 @@ pub async fn run(
                 mirror.leases.clear();
                 mirror.copy_at(mirror.revision);
             }
+            ErrorKind::TooLarge | ErrorKind::TooManyOperations => {
+                warn(format_args!(
+                    "the destination refuses a transaction, after {} changes. The mirror splits no revision. Raise the \
+                     destination's --max-request-bytes or --max-txn-ops, and run the command again",
+                    mirror.changes
+                ));
+                return Err(error.into());
+            }
             kind if !args.once
                 && (error.is_retryable() || matches!(kind, ErrorKind::RetryForgotten(_))) =>
             {
@@ -212,6 +232,7 @@ impl<'a> Mirror<'a> {
             prefix.escape_ascii(),
             dest_prefix.escape_ascii(),
         );
+        let had_history = revisions::has_history(&target).await?;
         let mut destination = Destination::new(target.clone(), args.max_txn_ops as usize);
         let revision = match decode(&args.state_key)? {
             Some(key) => destination.resume(key, origin).await?,
@@ -228,6 +249,7 @@ impl<'a> Mirror<'a> {
             revision,
             latest_revision: 0,
             raised_to: 0,
+            had_history,
             copying: None,
             witness: None,
             changes: 0,
@@ -260,8 +282,7 @@ impl<'a> Mirror<'a> {
     }
 
     async fn source_revision(&self) -> Result<i64, Failure> {
-        let key = self.source.get("\0").count_only().await?;
-        Ok(key.header.map_or(0, |header| header.revision))
+        Ok(read::current_revision(&self.source).await?)
     }
 
     fn dest_key(&self, key: &[u8]) -> Bytes {
@@ -367,6 +388,16 @@ async fn connect(
             "the source and the destination are the same keyspace",
         ));
     }
-    super::restore::accounts::warn_if_mirror_opens(source, &target, global).await;
+    if !args.no_users
+        && is_protected(source).await.unwrap_or(global.user.is_some())
+        && !is_protected(&target)
+            .await
+            .unwrap_or(args.dest_user.is_some())
+    {
+        return Err(Failure::usage(
+            "authentication is on in the source and off in the destination, so every client could read and change the \
+             copied keys. First import the users with `snapshot restore --users-only`, or accept this with --no-users",
+        ));
+    }
     Ok(target)
 }

@@ -71,12 +71,14 @@ impl Pair<'_> {
         self.fill("dst", "d/a1");
         self.output("src put c/ bare; src put c0 outside; dst put d/z extra; dst put d0 outside");
         let copy = "mirror --prefix c/ --dest-prefix d/ --once";
-        let ran = self.cluster.exits(0, &self.script(copy));
+        let ran = self.cluster.exits(6, &self.script(copy));
+        assert!(!ran.stdout.contains("behind the source"), "{ran:?}");
         assert!(ran.stdout.contains("copied 201 of 201 keys"), "{ran:?}");
         assert!(
             ran.stderr.contains("92 keys exist only in the destination"),
             "{ran:?}"
         );
+        self.output(&format!("{copy} --keep-extra; dst get d/z"));
         let pruned = self.output(&format!("{copy} --prune"));
         assert!(
             pruned.ends_with("0 behind the source, 92 changes written\n"),
@@ -98,10 +100,37 @@ impl Pair<'_> {
             .lines()
             .map(|line| line.split_whitespace().next().unwrap());
         assert_eq!(sizes.collect::<Vec<_>>(), ["100", "100"]);
-        // The delete of the prefix is one revision that does not fit into one transaction.
-        self.output("src del f/ --prefix; src put f/k 1; src put f/k 2");
+        // The delete of the prefix has more keys than a transaction has operations.
+        self.takes_one_revision("src del f/ --prefix");
+        self.output("src put f/k 1; src put f/k 2");
         self.until_equal("f/");
-        self.output("grep 'applied in parts' warnings");
+        let pair = "large=$(printf %0600000d 0); printf '\\nput f/a %s\\nput f/b %s\\n\\n\\n' $large $large | src txn";
+        self.takes_one_revision(pair);
+        // The names of these keys are larger than a request. The destination's own key between them must stay.
+        self.output(
+            "for part in a b c d; do (echo; seq 100 | sed \"s|.*|put f/$part&$(printf %05000d 0) v|\"; echo; echo) | src txn; done",
+        );
+        self.until_equal("f/");
+        self.output("dst put f/c own");
+        let before = self.destination_revision();
+        self.output("src del f/ --prefix");
+        self.until("test \"$(dst get f/ --prefix --keys-only)\" = f/c");
+        assert_eq!(self.destination_revision(), before + 1);
+    }
+
+    fn destination_revision(&self) -> i64 {
+        let found = self
+            .cluster
+            .json(&self.script("dst get f --prefix --limit 1 --keys-only -o json"));
+        found["header"]["revision"].as_i64().unwrap()
+    }
+
+    /// Runs a script that writes one revision below `f/`, which must become one revision of the destination.
+    fn takes_one_revision(&self, script: &str) {
+        let before = self.destination_revision();
+        self.output(script);
+        self.until_equal("f/");
+        assert_eq!(self.destination_revision(), before + 1, "{script}");
     }
 
     fn resumes_and_reports_compaction(&self) {
@@ -173,6 +202,22 @@ impl Pair<'_> {
 }
 
 #[test]
+fn a_mirror_keeps_the_old_versions_of_its_destination_and_names_a_compaction() {
+    let cluster = Cluster::start(&THREE_ZONES[..1]);
+    cluster.output(
+        "holdfastctl keyspace create earlier; holdfastctl --keyspace earlier put flags/a good; \
+         holdfastctl put flags/a bad; holdfastctl del flags/a",
+    );
+    let mirror = "holdfastctl --keyspace earlier mirror $HOLDFAST_ENDPOINTS --prefix flags/ --once";
+    cluster.output(mirror);
+    let values = "holdfastctl get flags/a --rev 2; holdfastctl get flags/a";
+    assert_eq!(cluster.output(values), "flags/a\nbad\nflags/a\ngood\n");
+    let ran = cluster.exits(0, &format!("{mirror} --raise-revision always"));
+    assert!(ran.stderr.contains("revisions are compacted"), "{ran:?}");
+    assert_eq!(cluster.exits(0, mirror).stderr, "");
+}
+
+#[test]
 fn a_mirror_takes_over_from_one_that_is_busy() {
     let cluster = Cluster::start(&THREE_ZONES[..1]);
     cluster.output("holdfastctl keyspace create copy");
@@ -209,6 +254,24 @@ fn a_mirror_notices_a_source_that_has_gone_back() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn protected_keys_reach_an_open_destination_only_on_request() {
+        let [source, destination] = [(); 2].map(|()| Cluster::start(&THREE_ZONES[..1]));
+        let protect = "holdfastctl user add root:secret; holdfastctl auth enable";
+        source.output(&format!("holdfastctl put card 1; {protect}"));
+        let mirror = format!(
+            "holdfastctl --user root:secret mirror {} --once",
+            destination.endpoint(1)
+        );
+        let ran = source.exits(2, &mirror);
+        assert!(ran.stderr.contains("--no-users"), "{ran:?}");
+        destination.exits(5, "holdfastctl get card");
+        source.output(&format!("{mirror} --no-users"));
+        destination.output(&format!("holdfastctl get card; {protect}"));
+        source.output(&format!("{mirror} --dest-user root:secret"));
+    }
 
     #[test]
     #[ignore = "slow"]

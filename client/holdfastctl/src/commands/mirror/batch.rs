@@ -1,6 +1,6 @@
 //! Packs changes into transactions.
 //!
-//! A revision is split only if it is too large for one transaction. Small revisions share a transaction, unless they
+//! A revision is never split, so that no reader sees a part of it. Small revisions share a transaction, unless they
 //! write the same key. This limits a busy key to one change per transaction. A mirror that is far behind therefore
 //! skips the intermediate values of a key and writes only the last one.
 
@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 
 use holdfast_client::Bytes;
 
-/// The maximum bytes of keys and values in one transaction. Servers accept 1.5 MiB by default. A larger change gets its
+/// The maximum size of a transaction that revisions share. Servers accept 1.5 MiB by default. A larger revision gets its
 /// own transaction.
-const TXN_BYTES_MAX: usize = 1 << 20;
+pub(super) const TXN_BYTES_MAX: usize = 1 << 20;
+/// The bytes that an operation needs in a request, beside its key and its value.
+const OPERATION_BYTES: usize = 24;
 
 /// A write to the destination.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,16 +54,12 @@ impl Batcher {
         }
     }
 
-    /// Adds changes that should be applied atomically. Returns whether they fit into one transaction.
-    pub(super) fn push(&mut self, changes: Vec<Change>, revision: Option<i64>) -> bool {
+    /// Adds changes that must be applied atomically.
+    pub(super) fn push(&mut self, changes: Vec<Change>, revision: Option<i64>) {
         if !self.fits(&changes) {
             self.close();
         }
-        let closed = self.full.len();
         for change in changes {
-            if !self.fits(std::slice::from_ref(&change)) {
-                self.close();
-            }
             self.open_bytes += size(&change);
             let end = self.open.changes.len();
             let index = *self.open_keys.entry(change.key.clone()).or_insert(end);
@@ -71,7 +69,6 @@ impl Batcher {
             }
         }
         self.open.revision = revision;
-        self.full.len() == closed
     }
 
     pub(super) fn finish(mut self) -> Vec<Batch> {
@@ -97,8 +94,8 @@ impl Batcher {
     }
 }
 
-fn size(change: &Change) -> usize {
-    change.key.len() + change.put.as_ref().map_or(0, |(value, _)| value.len())
+pub(super) fn size(change: &Change) -> usize {
+    OPERATION_BYTES + change.key.len() + change.put.as_ref().map_or(0, |(value, _)| value.len())
 }
 
 #[cfg(test)]
@@ -127,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_fits_is_not_split() {
+    fn small_revisions_share_a_transaction() {
         assert_eq!(pack(&["a", "b", "cd", "e"], 1), ["ab@2", "cde@4"]);
     }
 
@@ -154,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_part_completes_a_large_revision() {
-        assert_eq!(pack(&["a", "bcdef"], 1), ["a@1", "bcd@0", "ef@2"]);
-        assert_eq!(pack(&["ab"], TXN_BYTES_MAX), ["a@0", "b@1"]);
+    fn a_large_revision_gets_one_transaction_of_its_own() {
+        assert_eq!(pack(&["a", "bcdef", "g"], 1), ["a@1", "bcdef@2", "g@3"]);
+        assert_eq!(pack(&["ab", "c"], TXN_BYTES_MAX), ["ab@1", "c@2"]);
     }
 }

@@ -1,17 +1,20 @@
 //! The first phase of a mirror: it reads the source in pages at one revision, and writes the keys that differ.
+//!
+//! A key that only the destination has may be one that the source deleted while no mirror ran. The mirror cannot tell it
+//! from a key of another application. So the copy fails, unless a flag says whether to delete or to keep such keys.
 
 use std::collections::BTreeMap;
 
-use holdfast_client::{Bytes, KeyValue, prefix_end};
+use holdfast_client::{Bytes, prefix_end};
 use serde_json::json;
 
-use super::{Mirror, batch::Change};
-use crate::exit::{Failure, warn};
-
-/// The target size of one page of keys. The key limit of each page is computed from the size of the previous page.
-const PAGE_BYTES: usize = 4 << 20;
-pub(super) const PAGE_KEYS_FIRST: i64 = 32;
-const PAGE_KEYS_MAX: i64 = 4096;
+use super::{
+    Mirror,
+    batch::Change,
+    plan::successor,
+    read::{PAGE_KEYS_FIRST, next_page_keys},
+};
+use crate::exit::{Code, Failure, warn};
 
 /// The progress of the copy phase.
 #[derive(Clone)]
@@ -90,14 +93,21 @@ impl Mirror<'_> {
             self.copying = Some(Copying { cursor, ..copying });
             return self.report(text, fields, false);
         }
+        if copying.extra_keys > 0 && !self.args.prune {
+            let extra = format!("{} keys exist only in the destination", copying.extra_keys);
+            if !self.args.keep_extra {
+                self.report(text, fields, true)?;
+                let message = format!(
+                    "{extra}, and the source may have deleted them. All keys of the source were copied, with {} \
+                     changes. Run the command again with --prune to delete the others, or with --keep-extra",
+                    self.changes
+                );
+                return Err(Failure::Stopped(Code::AtRisk, message));
+            }
+            warn(format_args!("{extra}, and are kept"));
+        }
         self.write(Vec::new(), Some(revision)).await?;
         self.copying = None;
-        if copying.extra_keys > 0 && !self.args.prune {
-            warn(format_args!(
-                "warning: {} keys exist only in the destination; --prune deletes them",
-                copying.extra_keys
-            ));
-        }
         self.report(text, fields, true)
     }
 
@@ -143,23 +153,14 @@ impl Mirror<'_> {
 
     async fn write_all(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
         let mut batcher = self.destination.batcher();
-        batcher.push(changes, None);
+        for change in changes {
+            batcher.push(vec![change], None);
+        }
         for batch in batcher.finish() {
             self.write(batch.changes, None).await?;
         }
         Ok(())
     }
-}
-
-/// Returns the key limit for the next page. It grows at most fourfold, because the next values may be much larger.
-pub(super) fn next_page_keys(page: &[KeyValue]) -> i64 {
-    let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-    let keys = (page.len() * PAGE_BYTES / bytes.max(1)).min(4 * page.len());
-    (keys as i64).clamp(1, PAGE_KEYS_MAX)
-}
-
-pub(super) fn successor(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 /// Replaces an empty range start with `\0`, because a request cannot have an empty key.

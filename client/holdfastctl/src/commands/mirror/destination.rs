@@ -5,10 +5,14 @@
 
 use std::io;
 
-use holdfast_client::{Bytes, Client, Compare, Delete, KeyValue, Op, Put};
+use holdfast_client::{Bytes, Client, Compare, Event, EventType, KeyValue, Op, Put};
 use serde::{Deserialize, Serialize};
 
-use super::batch::{Batcher, Change};
+use super::{
+    batch::{Batcher, Change, TXN_BYTES_MAX, size},
+    plan::{self, Deletions},
+    read::find_ranges,
+};
 use crate::exit::Failure;
 
 /// The value of the state key.
@@ -79,7 +83,31 @@ impl Destination {
     }
 
     pub(super) fn batcher(&self) -> Batcher {
-        Batcher::new(self.ops_max - usize::from(self.state_key.is_some()))
+        Batcher::new(self.ops_for_changes())
+    }
+
+    fn ops_for_changes(&self) -> usize {
+        self.ops_max - usize::from(self.state_key.is_some())
+    }
+
+    /// Returns the operations of one transaction that applies all the changes.
+    async fn operations(&self, changes: &[Change]) -> Result<Vec<Op>, Failure> {
+        let mut changes = Vec::from_iter(changes);
+        let is_large = changes.iter().copied().map(size).sum::<usize>() > TXN_BYTES_MAX;
+        if is_large {
+            // Only the deletes of adjacent keys can be joined.
+            changes.sort_by_key(|change| &change.key);
+        }
+        let events: Vec<Event> = changes.into_iter().map(event).collect();
+        let mut steps = plan::steps(&events);
+        // One range delete in the source can end more keys than a request can name.
+        if is_large {
+            let mut deletions = Deletions::of(&events);
+            find_ranges(&self.client, &mut deletions).await?;
+            steps = deletions.join(steps);
+        }
+        let ops = steps.iter().map(plan::operation).collect();
+        Ok(plan::nest(ops, self.ops_for_changes()))
     }
 
     /// Applies the changes in one transaction. If they complete a source revision, `revision` is its number.
@@ -88,7 +116,8 @@ impl Destination {
         changes: &[Change],
         revision: Option<i64>,
     ) -> Result<(), Failure> {
-        let txn = self.client.txn().and_then(changes.iter().map(operation));
+        let ops = self.operations(changes).await?;
+        let txn = self.client.txn().and_then(ops);
         let Some(StateKey {
             key,
             state,
@@ -149,10 +178,21 @@ fn revision_in(stored: Option<KeyValue>, source: &str) -> Result<i64, Failure> {
     Ok(state.revision)
 }
 
-fn operation(change: &Change) -> Op {
-    let key = change.key.clone();
-    match &change.put {
-        Some((value, lease)) => Put::new(key, value.clone()).lease(*lease).into(),
-        None => Delete::new(key).into(),
+fn event(change: &Change) -> Event {
+    let kind = match change.put {
+        Some(_) => EventType::Put,
+        None => EventType::Delete,
+    };
+    let (value, lease) = change.put.clone().unwrap_or_default();
+    let kv = KeyValue {
+        key: change.key.clone(),
+        value,
+        lease,
+        ..Default::default()
+    };
+    Event {
+        r#type: kind.into(),
+        kv: Some(kv),
+        ..Default::default()
     }
 }

@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Mirror, TICK};
-use crate::exit::{Failure, warn};
+use crate::exit::Failure;
 
 /// The maximum size of the events that are received but not yet applied. At this limit, reading the watch pauses.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
@@ -107,12 +107,7 @@ impl Mirror<'_> {
                 let kv = event.kv.clone().unwrap_or_default();
                 changes.extend(self.change(kv, event.r#type() == EventType::Delete).await?);
             }
-            let revision = revision(&events[0]);
-            if !batcher.push(changes, Some(revision)) {
-                warn(format_args!(
-                    "revision {revision} is too large for one transaction, so it is applied in parts"
-                ));
-            }
+            batcher.push(changes, Some(revision(&events[0])));
         }
         for batch in batcher.finish() {
             self.write(batch.changes, batch.revision).await?;

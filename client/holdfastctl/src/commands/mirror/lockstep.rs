@@ -19,8 +19,6 @@ mod compare;
 mod history;
 mod lapse;
 mod leases;
-mod plan;
-mod read;
 mod replay;
 mod seed;
 mod switch;
@@ -31,11 +29,13 @@ use holdfast_client::{Client, Error, ErrorKind, KeyValue};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::{
-    claim::Claim, history::Revisions, leases::Leases, read::current_revision, replay::Accepted,
-    switch::Switch,
+use self::{claim::Claim, history::Revisions, leases::Leases, replay::Accepted, switch::Switch};
+use super::{
+    MirrorArgs, TICK, plan,
+    progress::Progress,
+    read::{self, current_revision},
+    rollback,
 };
-use super::{MirrorArgs, TICK, progress::Progress, rollback};
 use crate::exit::{Code, Failure, warn};
 
 /// The advice in error messages for when the destination cannot follow the source any more.

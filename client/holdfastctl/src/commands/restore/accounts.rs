@@ -9,24 +9,13 @@ use holdfast_client::{
 };
 use holdfast_restore::Addition;
 
-use crate::{args::Global, exit::warn};
+use crate::exit::warn;
 
 /// Returns whether a cluster has authentication on. Returns `None` if that is unknown, as with etcd before 3.5.
-async fn is_protected(client: &Client) -> Option<bool> {
+pub async fn is_protected(client: &Client) -> Option<bool> {
     match client.admin().auth_status().await {
         Ok(status) => Some(status.enabled),
         Err(error) => matches!(error.kind(), ErrorKind::Denied(_)).then_some(true),
-    }
-}
-
-/// Warns if a mirror copies protected keys to a cluster without authentication.
-pub async fn warn_if_mirror_opens(source: &Client, destination: &Client, global: &Global) {
-    let is_source_protected = is_protected(source).await.unwrap_or(global.user.is_some());
-    if is_source_protected && is_protected(destination).await != Some(true) {
-        warn(
-            "warning: authentication is on in the source and off in the destination, so every client can read and \
-             change the copied keys; `snapshot restore --users-only` imports the users of a snapshot",
-        );
     }
 }
 

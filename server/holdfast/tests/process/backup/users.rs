@@ -244,22 +244,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
-        run(async |rng| {
-            let (from, to) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
-            let mirror = format!("mirror {} --once", to.node(1).client_url());
-            assert!(!warnings(&from, &mirror).await.contains(OPEN));
-            protect(&from).await;
-            let said = warnings(&from, &format!("{ROOT} {mirror}")).await;
-            assert!(said.contains(OPEN), "{said}");
-            protect(&to).await;
-            let said = warnings(&from, &format!("{ROOT} {mirror} --dest-user root:secret")).await;
-            assert!(!said.contains(OPEN), "{said}");
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn a_snapshot_carries_the_default_keyspace_of_a_user() {
         run(async |rng| {
             let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);

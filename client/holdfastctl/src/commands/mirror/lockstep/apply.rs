@@ -7,17 +7,16 @@
 use std::collections::VecDeque;
 
 use holdfast_client::{
-    Compare, Delete, ErrorKind, EventType, Op, Put,
+    Compare, ErrorKind, EventType,
     proto::etcdserverpb::{ResponseOp, response_op::Response},
 };
 
 use super::{
-    super::copy::successor,
     Lockstep, START_AGAIN, compare,
     history::{Revision, Revisions},
     is_compacted,
-    plan::{self, Deletions, Step},
-    read::{Pages, current_revision},
+    plan::{self, Deletions, Step, operation},
+    read::{current_revision, find_ranges},
     stop,
 };
 use crate::exit::Failure;
@@ -114,7 +113,7 @@ impl Lockstep<'_> {
                 // Revoke the lease, because its keys may be too scattered for the range deletes of one transaction.
                 return Ok(self.leases.revoke(lease).await? == Some(revision.number));
             }
-            self.find_ranges(&mut deletions).await?;
+            find_ranges(&self.destination, &mut deletions).await?;
             steps = deletions.join(steps);
         }
         let mut puts = 0;
@@ -166,21 +165,6 @@ impl Lockstep<'_> {
         attached.sort();
         Ok(attached.iter().eq(deletions.keys()).then_some(kv.lease))
     }
-
-    async fn find_ranges(&self, deletions: &mut Deletions) -> Result<(), Failure> {
-        let Some((first, last)) = deletions.keys().first().zip(deletions.keys().last()) else {
-            return Ok(());
-        };
-        // Read at the current revision, so that no range covers a key that another client has just created.
-        let mut pages = Pages::keys(&self.destination, 0, first, last);
-        loop {
-            let page = pages.next().await?;
-            if page.is_empty() {
-                return Ok(());
-            }
-            page.iter().for_each(|kv| deletions.note_present(&kv.key));
-        }
-    }
 }
 
 /// Returns a comparison that is true if the operation's key is unchanged since before `revision`.
@@ -193,18 +177,6 @@ pub(super) fn guard(step: &Step, revision: i64) -> Option<Compare> {
         // A range delete gets no comparison, because etcd would load all its values. Its delete count is checked
         // instead.
         Step::Delete { .. } => None,
-    }
-}
-
-pub(super) fn operation(step: &Step) -> Op {
-    match step {
-        Step::Put(kv) => Put::new(kv.key.clone(), kv.value.clone())
-            .lease(kv.lease)
-            .into(),
-        Step::Delete { first, last } if first == last => Delete::new(first.clone()).into(),
-        Step::Delete { first, last } => {
-            Delete::new(first.clone()).range_end(successor(last)).into()
-        }
     }
 }
 

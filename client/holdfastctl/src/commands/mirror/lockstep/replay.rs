@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use super::{
     Lockstep,
-    apply::{guard, operation},
+    apply::guard,
     history::Revision,
-    plan::{self, Step},
+    plan::{self, Step, operation},
 };
 use crate::exit::{Failure, warn};
 

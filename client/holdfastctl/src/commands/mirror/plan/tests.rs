@@ -98,3 +98,32 @@ fn a_range_ends_at_a_key_that_stays_or_is_created() {
         [range('a', 'b'), range('d', 'e'), range('g', 'g')]
     );
 }
+
+/// Collects the operations that are no transactions. Returns their count as a store computes it.
+fn flatten(ops: Vec<RequestOp>, leaves: &mut Vec<RequestOp>) -> usize {
+    let (own, mut enclosed) = (ops.len(), 0);
+    for op in ops {
+        match op.request {
+            Some(Request::RequestTxn(txn)) => enclosed = enclosed.max(flatten(txn.success, leaves)),
+            request => leaves.push(RequestOp { request }),
+        }
+    }
+    own + enclosed
+}
+
+#[test]
+fn nested_operations_keep_their_order_and_the_limit() {
+    let requests = |ops: Vec<Op>| Vec::from_iter(ops.into_iter().map(Op::into_request));
+    for seed in 0..200 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let ops_max: usize = rng.random_range(4..28);
+        let count = rng.random_range(0..=(ops_max / 4).pow(4).max(ops_max));
+        let ops: Vec<Op> = (0..count)
+            .map(|key| Delete::new(key.to_string()).into())
+            .collect();
+        let mut leaves = Vec::new();
+        let counted = flatten(requests(nest(ops.clone(), ops_max)), &mut leaves);
+        assert!(counted <= ops_max, "seed {seed}: {counted} of {ops_max}");
+        assert_eq!(leaves, requests(ops), "seed {seed}");
+    }
+}

@@ -11,7 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_client::{Bytes, Event, EventType, KeyValue};
+use holdfast_client::{
+    Bytes, Delete, Event, EventType, KeyValue, Op, Put,
+    proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request},
+};
+
+/// With etcd's limit of 128 operations, four levels hold a million. No request is large enough for more.
+const LEVELS_MAX: u32 = 4;
 
 /// One operation of a transaction.
 #[derive(Debug, PartialEq)]
@@ -92,6 +98,45 @@ pub(super) fn steps(events: &[Event]) -> Vec<Step> {
         }
     };
     events.iter().map(step).collect()
+}
+
+pub(super) fn operation(step: &Step) -> Op {
+    match step {
+        Step::Put(kv) => Put::new(kv.key.clone(), kv.value.clone())
+            .lease(kv.lease)
+            .into(),
+        Step::Delete { first, last } if first == last => Delete::new(first.clone()).into(),
+        Step::Delete { first, last } => {
+            Delete::new(first.clone()).range_end(successor(last)).into()
+        }
+    }
+}
+
+/// Fits operations into one transaction of at most `ops_max` operations, by nesting transactions. The order stays.
+///
+/// A store adds up the operations of a transaction and of those that enclose it. So `n` levels hold `(ops_max / n)^n`
+/// operations. If these are still too few, the operations are returned as they are, and the store decides.
+pub(super) fn nest(mut ops: Vec<Op>, ops_max: usize) -> Vec<Op> {
+    let width = |levels: u32| ops_max / levels as usize;
+    let holds_all = |levels: &u32| width(*levels).saturating_pow(*levels) >= ops.len();
+    let levels = (1..=LEVELS_MAX).find(holds_all).unwrap_or(1);
+    let enclose = |ops: &[Op]| {
+        let txn = TxnRequest {
+            success: ops.iter().cloned().map(Op::into_request).collect(),
+            ..Default::default()
+        };
+        Op::from(RequestOp {
+            request: Some(Request::RequestTxn(txn)),
+        })
+    };
+    for _ in 1..levels {
+        ops = ops.chunks(width(levels)).map(enclose).collect();
+    }
+    ops
+}
+
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
 }
 
 #[cfg(test)]

@@ -2,7 +2,12 @@
 
 use holdfast_client::{Bytes, Client, DEFAULT_TIMEOUT, ErrorKind, KeyValue, Result};
 
-use super::super::copy::{PAGE_KEYS_FIRST, next_page_keys, successor};
+use super::plan::{Deletions, successor};
+
+/// The target size of one page of keys. The key limit of each page is computed from the size of the previous page.
+const PAGE_BYTES: usize = 4 << 20;
+pub(super) const PAGE_KEYS_FIRST: i64 = 32;
+const PAGE_KEYS_MAX: i64 = 4096;
 
 /// The first possible key. As the end of a range, it means that the range has no end.
 const FIRST: Bytes = Bytes::from_static(b"\0");
@@ -33,6 +38,29 @@ pub(super) async fn compaction_above(store: &Client, known: i64) -> Result<Optio
         },
         _ => Ok(None),
     }
+}
+
+/// Tells `deletions` which other keys the store has between the deleted ones.
+pub(super) async fn find_ranges(store: &Client, deletions: &mut Deletions) -> Result<()> {
+    let Some((first, last)) = deletions.keys().first().zip(deletions.keys().last()) else {
+        return Ok(());
+    };
+    // Read at the current revision, so that no range covers a key that another client has just created.
+    let mut pages = Pages::keys(store, 0, first, last);
+    loop {
+        let page = pages.next().await?;
+        if page.is_empty() {
+            return Ok(());
+        }
+        page.iter().for_each(|kv| deletions.note_present(&kv.key));
+    }
+}
+
+/// Returns the key limit for the next page. It grows at most fourfold, because the next values may be much larger.
+pub(super) fn next_page_keys(page: &[KeyValue]) -> i64 {
+    let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+    let keys = (page.len() * PAGE_BYTES / bytes.max(1)).min(4 * page.len());
+    (keys as i64).clamp(1, PAGE_KEYS_MAX)
 }
 
 /// Reads the keys of a range at one revision, in pages. The size of a page depends only on the pages before it.
