@@ -20,6 +20,9 @@ pub const HAZARD_NAMES: [&str; 5] = [
     "unfenced-write",
 ];
 
+/// The name with which `--accept-unsafe` accepts calls that the harness could not read.
+pub const UNREAD_CALLS: &str = "unread-calls";
+
 /// The outcome of running a tester's own program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ProgramRun {
@@ -40,8 +43,9 @@ pub struct ProgramRun {
     pub hazards: Vec<Hazard>,
     /// The number of hazards, including the harmless and the accepted ones.
     pub hazards_found: u64,
-    /// Whether a hazard makes the run invalid.
-    pub fails_on_hazards: bool,
+    /// Whether the run can be valid although the harness could not read some calls.
+    #[serde(default)]
+    pub accepts_unread_calls: bool,
 }
 
 /// Counts the program's calls that faults can affect and that are checked for hazards. Other calls, such as status
@@ -193,11 +197,7 @@ impl Ending {
 impl ProgramRun {
     /// Returns the checker findings that determine the verdict of the program's run.
     pub fn findings(&self) -> Vec<Finding> {
-        let mut findings = vec![self.judge_ending()];
-        if self.fails_on_hazards {
-            findings.push(self.judge_hazards());
-        }
-        findings
+        vec![self.judge_ending(), self.judge_hazards()]
     }
 
     /// Returns the hazards that are neither harmless nor accepted.
@@ -227,15 +227,18 @@ impl ProgramRun {
     fn judge_hazards(&self) -> Finding {
         let anomaly = |it: &Hazard| Anomaly::new(&it.name, it.explanation.clone(), Vec::new());
         let anomalies = Vec::from_iter(self.unsafe_hazards().map(anomaly));
-        let has_unread = self
-            .coverage
-            .as_ref()
-            .is_some_and(|it| !it.unread.is_empty());
+        let has_unread = !self.accepts_unread_calls
+            && self
+                .coverage
+                .as_ref()
+                .is_some_and(|it| !it.unread.is_empty());
         if anomalies.is_empty() && (has_unread || self.has_read_no_call()) {
             return Finding::unknown(
                 "unsafe",
                 self.calls,
-                "the harness has read no call, or not all of them",
+                format!(
+                    "the harness has read no call, or not all of them; --accept-unsafe {UNREAD_CALLS} accepts some"
+                ),
             );
         }
         let summary = match anomalies.len() {
@@ -313,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_pass_needs_calls_that_were_read() {
-        let verdicts = |read: &[&str], unread: &[&str]| {
+        let verdicts = |read: &[&str], unread: &[&str], accepts_unread_calls| {
             let counts = |names: &[&str]| names.iter().map(|it| (it.to_string(), 1)).collect();
             let run = ProgramRun {
                 ending: Ending {
@@ -327,14 +330,18 @@ mod tests {
                     unread: counts(unread),
                     active_ns: None,
                 }),
-                fails_on_hazards: true,
+                accepts_unread_calls,
                 ..Default::default()
             };
             Vec::from_iter(run.findings().iter().map(|it| it.verdict))
         };
-        assert_eq!(verdicts(&["default"], &[]), [Valid, Valid]);
-        assert_eq!(verdicts(&["default"], &["WebSocket"]), [Valid, Unknown]);
-        assert_eq!(verdicts(&[], &[]), [Unknown, Unknown]);
+        assert_eq!(verdicts(&["default"], &[], false), [Valid, Valid]);
+        assert_eq!(
+            verdicts(&["default"], &["WebSocket"], false),
+            [Valid, Unknown]
+        );
+        assert_eq!(verdicts(&["default"], &["WebSocket"], true), [Valid, Valid]);
+        assert_eq!(verdicts(&[], &[], true), [Unknown, Unknown]);
     }
 
     #[test]

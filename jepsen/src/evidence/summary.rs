@@ -22,8 +22,8 @@ pub fn of_results(results: &Results) -> String {
     let program = results.run.program.as_ref();
     if let Some(program) = program {
         for hazard in program.examples(1) {
-            let is_among_findings = program.fails_on_hazards && hazard.excuse.is_none();
-            if !is_among_findings {
+            // The others are among the findings above.
+            if hazard.excuse.is_some() {
                 line(format!(
                     "{}: {}: {}",
                     hazard.rating(),

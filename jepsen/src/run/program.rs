@@ -157,7 +157,7 @@ pub(super) async fn run(
             hazards_found: hazards.len() as u64,
             hazards,
             coverage: Some(board.coverage()),
-            fails_on_hazards: args.fail_on_unsafe,
+            accepts_unread_calls: args.accepts_unread_calls(),
         }),
     })
 }

@@ -83,7 +83,7 @@ fn run_script(dir: &Path, script: &str, options: &str) -> (i32, Value) {
     let ctl = holdfast_testing::program("holdfastctl");
     let ctl = format!("ctl() {{ {} --timeout 30s \"$@\"; }}", ctl.display());
     fs::write(dir.join("script"), [JSON_CLIENT, &ctl, script].join("\n")).unwrap();
-    let options = format!("--nodes 1 --seed 1 --fail-on-unsafe {options}");
+    let options = format!("--nodes 1 --seed 1 {options}");
     let (code, results, _) = run(dir, "run", "bash script", &options);
     let program = &results["program"];
     assert_eq!(program["ending"]["code"], 0, "{:#}", program["output"]);
@@ -296,9 +296,8 @@ mod needs_go {
         assert!(built.status.success(), "{built:?}");
 
         let shop = |version, nemesis| {
-            let options = format!(
-                "--nemesis {nemesis} --time 30s --interval 1s --hold 1s --fail-on-unsafe --seed 1"
-            );
+            let options =
+                format!("--nemesis {nemesis} --time 30s --interval 1s --hold 1s --seed 1");
             run(
                 dir.path(),
                 version,

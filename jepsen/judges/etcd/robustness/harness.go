@@ -83,6 +83,10 @@ func (h *Harness) run(scenario Scenario, dir string) (outcome Outcome, err error
 	command := exec.Command(filepath.Join(h.programs, "holdfast-jepsen"), "run", "--exec", shellWords(judge), "--out", dir,
 		fmt.Sprint("--seed=", scenario.seed), "--time="+milliseconds(h.duration), "--exec-grace="+milliseconds(grace))
 	command.Args = append(command.Args, "--bin="+cmp.Or(scenario.program, filepath.Join(h.programs, "holdfast")))
+	// The traffic is no application: it repeats writes and gives up watches on purpose.
+	for _, finding := range []string{"repeated-write", "repeated-update", "watch-gap", "watch-abandoned", "unfenced-write", "unread-calls"} {
+		command.Args = append(command.Args, "--accept-unsafe="+finding)
+	}
 	command.Args = append(command.Args, scenario.flags...)
 	output, harnessErr := command.CombinedOutput()
 	if _, hasRun := errors.AsType[*exec.ExitError](harnessErr); harnessErr != nil && !hasRun {

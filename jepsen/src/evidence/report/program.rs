@@ -32,8 +32,6 @@ pub(super) fn hazards(program: &ProgramRun) -> Markup {
         h2 { "Unsafe behaviour" }
         @if program.unsafe_hazards().next().is_none() {
             p { "The harness saw nothing that counts against the program." }
-        } @else if !program.fails_on_hazards {
-            p class="faint" { "These findings change the verdict only with " code { "--fail-on-unsafe" } "." }
         }
         @for (number, hazard) in shown.iter().enumerate() {
             h3 { (number + 1) ". " (hazard.name) @if hazard.excuse.is_some() { " (" (hazard.rating()) ")" } }

@@ -104,7 +104,7 @@ fn the_printed_command_of_a_program_has_no_load() {
         "run",
         "--exec=./shop 'a b'",
         "--exec-prefix=shop/",
-        "--fail-on-unsafe",
+        "--accept-unsafe=unread-calls",
         "--nemesis=kill, end-lease",
     ];
     let scenario = Line::try_parse_from(given).unwrap().scenario;

@@ -103,10 +103,7 @@ fn greets_through_the_loss_of_a_zone(terminal: &mut Terminal, command: &str, lan
     let harness = holdfast_testing::program("holdfast-jepsen");
     run_tool(
         terminal,
-        &format!(
-            "{} run --exec '{command}' --fail-on-unsafe --out run",
-            harness.display()
-        ),
+        &format!("{} run --exec '{command}' --out run", harness.display()),
     );
     terminal.start_cluster("holdfast dev --tls");
     let proxy = holdfast_testing::ports::free_address();
