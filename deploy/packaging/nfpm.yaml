@@ -16,6 +16,7 @@ contents:
   - {src: holdfastctl, dst: /usr/bin/holdfastctl}
   - {src: holdfast-jepsen, dst: /usr/bin/holdfast-jepsen}
   - {src: deploy/holdfast.service, dst: /usr/lib/systemd/system/holdfast.service}
+  - {src: deploy/needrestart.conf, dst: /etc/needrestart/conf.d/holdfast.conf, type: config|noreplace}
   # RPM removes only the directories that a package lists.
   - {dst: /usr/share/holdfast, type: dir}
   - {dst: /usr/share/doc/holdfast, type: dir}
