@@ -65,6 +65,12 @@ impl Args {
         } else if is_flag("password_file") && !is_flag("password") {
             args.global.password = None;
         }
+        // A variable that was filled from a file, as from a Secret of Kubernetes, ends in a line break.
+        if let Some(password) = &mut args.global.password
+            && !is_flag("password")
+        {
+            password.truncate(password.trim_end_matches(['\r', '\n']).len());
+        }
         if is_flag("zone") && matches!(&args.command, Command::Keyspace(it) if it.omits_zones()) {
             eprintln!(
                 "holdfastctl: --zone only chooses the node to ask; to limit where the data lives, use --zones"

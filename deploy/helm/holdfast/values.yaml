@@ -50,7 +50,11 @@ tls:
 
 auth:
   # A Secret with the key `password`. The chart adds the user root with it, and switches authentication on.
+  # The password is one line. It needs `tls.enabled`, because the peer port checks certificates, and no passwords.
   rootPasswordSecret: ""
+  # Allows authentication without TLS. Set it only if a NetworkPolicy or a service mesh of yours lets no other pod
+  # than those of this release reach port 2380.
+  networkProtectsPeerPort: false
 
 backup:
   # Where the continuous backup goes, such as s3://backups/production?region=eu-west-1.

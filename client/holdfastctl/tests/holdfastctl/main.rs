@@ -6,6 +6,7 @@
 )]
 
 mod bench;
+mod chart;
 mod checks;
 mod cluster;
 mod coordination;

@@ -234,13 +234,16 @@ grow_volumes() {
 }
 
 enable_authentication() {
-  local status
+  local status password=$HOLDFAST_PASSWORD
+  # A Secret from a file ends in a line break, which holdfastctl ignores. It would set only the first of several lines.
+  while [[ $password == *[$'\r\n'] ]]; do password=${password%?}; done
+  [[ $password != *[$'\r\n']* ]] || { echo "the password in auth.rootPasswordSecret has more than one line"; return 1; }
   status=$(holdfastctl auth status) || return
   [[ $status != *true* ]] || return 0
   if holdfastctl user get root >/dev/null 2>&1; then
-    holdfastctl user passwd root <<<"$HOLDFAST_PASSWORD" || return
+    holdfastctl user passwd root <<<"$password" || return
   else
-    holdfastctl user add root <<<"$HOLDFAST_PASSWORD" || return
+    holdfastctl user add root <<<"$password" || return
   fi
   holdfastctl auth enable
 }

@@ -18,6 +18,10 @@
 {{- if and (.Values.auth).rootPasswordSecret (not (dig "rollout" true (.Values.hooks | default dict))) }}
   {{- fail "auth.rootPasswordSecret needs hooks.rollout, because that Job switches authentication on" }}
 {{- end }}
+{{- /* A NetworkPolicy of the chart would be no proof: a cluster may ignore it, and it would widen the operator's own. */}}
+{{- if and (.Values.auth).rootPasswordSecret (not .Values.tls.enabled) (not .Values.auth.networkProtectsPeerPort) }}
+  {{- fail "auth.rootPasswordSecret needs tls.enabled=true, or every pod that reaches port 2380 can read and write all data. If a NetworkPolicy or a service mesh lets only the pods of this release reach that port, set auth.networkProtectsPeerPort=true" }}
+{{- end }}
 {{- if and .Values.tls.issuer.name (not .Values.tls.enabled) }}
   {{- fail "tls.issuer.name has no effect without tls.enabled=true" }}
 {{- end }}
