@@ -100,10 +100,10 @@ impl Pair<'_> {
             .lines()
             .map(|line| line.split_whitespace().next().unwrap());
         assert_eq!(sizes.collect::<Vec<_>>(), ["100", "100"]);
-        // The delete of the prefix has more keys than a transaction has operations.
-        self.takes_one_revision("src del f/ --prefix");
         self.output("src put f/k 1; src put f/k 2");
         self.until_equal("f/");
+        // This range has more keys than a transaction has operations.
+        self.takes_one_revision("src del f/a f/c");
         let pair = "large=$(printf %0600000d 0); printf '\\nput f/a %s\\nput f/b %s\\n\\n\\n' $large $large | src txn";
         self.takes_one_revision(pair);
         // The names of these keys are larger than a request. The destination's own key between them must stay.
