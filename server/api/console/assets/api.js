@@ -14,6 +14,10 @@ const PEERS_SILENCE_MS = 700;
 const WAIT_MS = 10_000;
 /** The gRPC code of a node that cannot serve now. */
 const UNAVAILABLE = 14;
+/** After these gRPC codes, a change may still take effect: unknown, deadline exceeded and unavailable. */
+const UNDECIDED = [2, 4, UNAVAILABLE];
+/** The routes of this console that change something. */
+const CHANGES = ["kv/txn", "holdfast/note"];
 /** The permission that a route needs in its keyspace. */
 const PERMISSIONS = new Map([
   ["kv/range", "read each requested key"],
@@ -29,6 +33,8 @@ let nodes = [OWN];
 /** The members by id, as of the latest report that listed them. @type {Map<string, Message>} */
 export const members = new Map();
 let reporter = OWN;
+/** Whether the latest request for a report has failed without an answer. */
+let isUnanswered = false;
 /** The running check whether this page's node is ready again. @type {Promise<void> | undefined} */
 let ownCheck;
 /** Ends the requests to `reporter` when another node takes over. */
@@ -116,7 +122,10 @@ export async function call(route, request, keyspace) {
   try {
     return await (await send(`${OWN}/v3/${route}`, request, AbortSignal.timeout(WAIT_MS), keyspace)).json();
   } catch (error) {
-    throw error instanceof Refusal ? error : new Error("this node did not answer; a change may have taken effect");
+    if (error instanceof Refusal && !UNDECIDED.includes(error.code)) throw error;
+    const failure = error instanceof Refusal ? error : new Error("this node does not answer");
+    if (CHANGES.includes(route)) failure.message += "; the change may have taken effect";
+    throw failure;
   }
 }
 
@@ -132,7 +141,7 @@ async function firstAnswer(order, patienceMs, ask) {
   const unasked = [...order];
   /** @type {Map<string, Promise<{node: string, answer?: Message, error?: unknown}>>} */
   const waiting = new Map();
-  let failure = new Error("no node answers");
+  let failure = new Error(order.length > 1 ? "no node answers" : "this node does not answer");
   while (unasked.length || waiting.size) {
     const node = unasked.shift();
     if (node) {
@@ -176,6 +185,7 @@ export async function report(name, request = {}) {
   };
   try {
     const { node, answer } = await firstAnswer(order, name === "peers" ? PEERS_WAIT_MS : WAIT_MS, ask);
+    isUnanswered = false;
     if (node !== order[0]) takeReportsFrom(node);
     if (name === "activity" || name === "history") learnNodes(answer.nodes);
     return answer;
@@ -183,7 +193,8 @@ export async function report(name, request = {}) {
     // A request that this page has ended says nothing about its node.
     if (takenOver.aborted) return report(name, request);
     // No node stands in if none answers.
-    if (!(error instanceof Refusal)) reporter = OWN;
+    isUnanswered = !(error instanceof Refusal);
+    if (isUnanswered) reporter = OWN;
     throw error;
   } finally {
     end.abort();
@@ -248,6 +259,12 @@ async function returnIfReady() {
   const response = await fetch(`${OWN}/readyz`, { signal: AbortSignal.timeout(WAIT_MS) }).catch(() => null);
   if (response?.ok) reporter = OWN;
   ownCheck = undefined;
+}
+
+/** If this page's node does not answer, and the page's address keeps it from asking the others: all members' URLs. */
+export function unaskedNodes() {
+  const urls = [...members.values()].flatMap((member) => member.client_url ?? []);
+  return isUnanswered && urls.length > 1 && !urls.includes(OWN) ? urls : [];
 }
 
 /** Returns to this page's node if it answers again. The result is the node that answers in its place, if any. */

@@ -13,9 +13,14 @@ import { count, duration, size } from "./format.js";
 
 const RECONNECT_PAUSE_MS = 250;
 /** @type {Pace} */
-const PLACEMENT_PACE = { calmMs: 4000, busyMs: 250, busyForMs: 3000 };
+export const PLACEMENT_PACE = { calmMs: 4000, busyMs: 250, busyForMs: 3000 };
 /** A replica counts as current with this lag, because under load some entries are always on their way. */
 const ENTRIES_IN_FLIGHT = 10;
+
+/** @type {State} */
+const UNKNOWN = ["", "unknown"];
+/** Stands for the findings if no node has sent them. */
+export const NO_VERDICT = { kind: "Unknown", severity: "SEVERITY_UNKNOWN", text: "No node has judged the cluster" };
 
 /** The words for faults are those of an incident's causes. @type {Record<string, State>} */
 const STATES = {
@@ -35,7 +40,7 @@ export async function fetchFindings() {
   try {
     return (await report("findings")).findings ?? [];
   } catch {
-    return [{ kind: "Unknown", severity: "SEVERITY_UNKNOWN", text: "No node has judged the cluster" }];
+    return [NO_VERDICT];
   }
 }
 
@@ -57,11 +62,30 @@ export class Cluster {
   #findingsByKeyspace = new Map();
   #states = "";
   #changedAt = 0;
+  /** How often the states of the nodes have changed. A report that was asked for before a change may be wrong. */
+  changes = 0;
+  /** The value of `changes` when the findings were asked for. */
+  #judgedAfter = 0;
+  #peersSource;
+  /** @type {import("./page.js").Source | undefined} */
+  #placementSource;
 
   /** Follows the states of the nodes while the page is open. @param {import("./page.js").Page} page */
   constructor(page) {
     this.page = page;
-    page.repeat(RECONNECT_PAUSE_MS, () => watchPeers((peers) => this.#takePeers(peers)));
+    page.ageViews.push(() => this.draw());
+    this.#peersSource = page.repeat(RECONNECT_PAUSE_MS, () => watchPeers((peers) => this.#takePeers(peers)));
+  }
+
+  /** Whether the states of the nodes are current. */
+  get isLive() {
+    return !this.#peersSource.isOld;
+  }
+
+  /** Whether the findings describe the nodes as they are now. Only then does the lack of a finding mean health. */
+  get isJudged() {
+    const isCurrent = this.isLive && !this.#placementSource?.isOld && this.#judgedAfter === this.changes;
+    return isCurrent && !this.findings.includes(NO_VERDICT);
   }
 
   /** @param {Message[]} peers */
@@ -70,11 +94,14 @@ export class Cluster {
     this.peers = new Map(peers.map((peer) => [peer.node_id, peer]));
     const previous = this.#states;
     this.#states = peers.map((peer) => peer.state).join();
-    if (this.#states !== previous) this.draw();
-    if (this.#states !== previous && previous) {
+    const hasChanged = !this.isLive || (previous !== "" && this.#states !== previous);
+    this.#peersSource.renew();
+    if (hasChanged) {
+      this.changes++;
       this.#changedAt = Date.now();
       this.page.endPauses();
     }
+    if (hasChanged || !previous) this.draw();
     return !document.hidden;
   }
 
@@ -84,16 +111,17 @@ export class Cluster {
 
   /** @param {Pace} pace @param {() => Promise<unknown>} work */
   repeat(pace, work) {
-    this.page.repeat(() => (Date.now() < this.#changedAt + pace.busyForMs ? pace.busyMs : pace.calmMs), work);
+    return this.page.repeat(() => (Date.now() < this.#changedAt + pace.busyForMs ? pace.busyMs : pace.calmMs), work);
   }
 
   /** Also follows the leaders and replicas, and draws a view whenever they are known. @param {() => void} view */
   followPlacement(view) {
     const draw = () => this.overview.nodes && this.peers.size && members.size && view();
     this.views.push(draw);
-    this.repeat(PLACEMENT_PACE, async () => {
+    this.#placementSource = this.repeat(PLACEMENT_PACE, async () => {
+      const { changes } = this;
       const [overview, findings] = await Promise.all([report("overview"), fetchFindings()]);
-      [this.overview, this.findings] = [overview, findings];
+      [this.overview, this.findings, this.#judgedAfter] = [overview, findings, changes];
       this.#findingsByKeyspace = Map.groupBy(findings, (it) => it.keyspace);
       draw();
     });
@@ -120,6 +148,7 @@ export class Cluster {
 
   /** @param {string} id @returns {State} */
   nodeState(id) {
+    if (!this.isLive) return UNKNOWN;
     const peer = this.peers.get(id);
     if (peer?.stalled_part === "log-sync") return ["warn", "disk stalled"];
     const state = STATES[peer?.state] ?? ["", "not met"];
@@ -134,15 +163,26 @@ export class Cluster {
 
   /** @param {string} zone @returns {State} */
   zoneState(zone) {
+    if (!this.isLive) return UNKNOWN;
     const tones = this.nodes.filter((node) => node.zone === zone).map((node) => this.nodeState(node.id)[0]);
     if (tones.every((tone) => tone === "bad")) return ["bad", "lost"];
     return tones.every((tone) => tone === "good") ? ["good", "up"] : ["warn", "degraded"];
   }
 
   /** Returns the badge of a keyspace's most severe finding. @param {Message} keyspace @returns {State} */
-  health({ name }) {
-    const worst = this.#findingsByKeyspace.get(name)?.[0];
-    return worst?.severity ? [toneOf(worst), worst.label] : ["good", "healthy"];
+  health(keyspace) {
+    if (!this.isLive) return UNKNOWN;
+    const worst = this.#findingsByKeyspace.get(keyspace.name)?.[0];
+    const isExplained = this.isJudged && worst?.severity === "SEVERITY_CRITICAL";
+    // The loss of a node is known before its findings arrive.
+    if (this.lacksQuorum(keyspace) && !isExplained) return ["bad", "no quorum"];
+    if (worst?.severity) return [toneOf(worst), worst.label];
+    return this.isJudged && this.hasLeader(keyspace) ? ["good", "healthy"] : UNKNOWN;
+  }
+
+  /** @param {Message} keyspace */
+  hasLeader({ leader }) {
+    return Boolean(leader) && !this.isDown(leader);
   }
 
   /** Returns the findings of a keyspace that leave it healthy. @param {Message} keyspace @returns {Message[]} */
@@ -165,7 +205,7 @@ export class Cluster {
 
   /** How far a node's replica of a keyspace is. @param {Message} keyspace @param {string} id */
   progress(keyspace, id) {
-    if (this.isDown(id)) return badge(...this.nodeState(id));
+    if (this.isDown(id) || !this.isLive) return badge(...this.nodeState(id));
     const copy = keyspace.copies?.find((/** @type {Message} */ it) => it.node_id === id);
     if (copy) return copyProgress(copy);
     const lag = keyspace.leader === id ? 0 : lagOf(keyspace, id);

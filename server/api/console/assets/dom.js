@@ -81,7 +81,7 @@ function keepPlace(parent, change) {
 }
 
 /** @param {string} page @param {Record<string, string>} [parameters] */
-function address(page, parameters = {}) {
+export function address(page, parameters = {}) {
   const query = String(new URLSearchParams(parameters));
   return `#/${page}${query && "?"}${query}`;
 }
@@ -102,9 +102,23 @@ export function keyspaceLink(name) {
   return element("span", { className: "whole" }, name === "system" ? name : link(name, "keyspace", { name }));
 }
 
+/** Ignores a call while the promise of the last one is pending, so that a double click acts once. @param {() => unknown} action */
+function oneAtATime(action) {
+  let isRunning = false;
+  return async () => {
+    if (isRunning) return;
+    isRunning = true;
+    try {
+      await action();
+    } finally {
+      isRunning = false;
+    }
+  };
+}
+
 /** @param {string} text @param {() => unknown} onclick @param {string} [className] */
 export function button(text, onclick, className = "") {
-  return element("button", { type: "button", onclick, className }, text);
+  return element("button", { type: "button", onclick: oneAtATime(onclick), className }, text);
 }
 
 /** @param {string} label @param {HTMLElement} control */
@@ -115,9 +129,10 @@ export function field(label, control) {
 /** @param {string} action @param {() => unknown} submit @param {Content[]} fields */
 export function form(action, submit, ...fields) {
   const made = element("form", { className: "row" }, ...fields, element("button", { className: "primary" }, action));
+  const submitOnce = oneAtATime(submit);
   made.addEventListener("submit", (event) => {
     event.preventDefault();
-    submit();
+    submitOnce();
   });
   return made;
 }

@@ -1,8 +1,8 @@
 // Shows the page that the address names, and the controls around it.
 
-import { fetchNames, report, signIn, signOut, standIn, user } from "./api.js";
+import { fetchNames, report, signIn, signOut, standIn, unaskedNodes, user } from "./api.js";
 import { learnCaller, mayCall, mayReadSome } from "./caller.js";
-import { button, element, field, fill, form, hint, link } from "./dom.js";
+import { button, element, field, fill, form, hint, link, update } from "./dom.js";
 import { Page } from "./page.js";
 import { backups } from "./pages/backups.js";
 import { charts } from "./pages/charts.js";
@@ -133,10 +133,22 @@ async function showNames() {
 
 async function showConnection() {
   const node = await standIn();
-  const text = node ? `This node does not answer. Reports come from ${node}. For keys, open ` : "";
-  if (!node) return fill(part("#connection"));
-  if (part("#connection").textContent?.startsWith(text)) return;
-  fill(part("#connection"), text, element("a", { href: `${node}/console/` }, "its console"), ".");
+  /** @param {string} url @param {string} text */
+  const consoleOf = (url, text) => element("a", { href: `${url}/console/` }, text);
+  const others = unaskedNodes().map((url, at) => [at ? ", " : "", consoleOf(url, url)]);
+  const place = part("#connection");
+  if (node) {
+    update(
+      place,
+      `This node does not answer. Reports come from ${node}. For keys, open `,
+      consoleOf(node, "its console"),
+      ".",
+    );
+  } else if (others.length) {
+    update(place, "This node does not answer. The others may, but only at their own addresses: ", others, ".");
+  } else {
+    update(place);
+  }
 }
 
 /** Loads all that depends on the user. */

@@ -1,12 +1,37 @@
-// The page that is shown: its content, its errors, and the work that ends when it is left.
+// The page that is shown: its content, its errors, the age of its data, and the work that ends when it is left.
+//
+// Old data is never green. While any repeated work has failed or is overdue, the page has the class `old`, which takes
+// that colour from all its content.
 
 import { Refusal } from "./api.js";
-import { element, fill, notice } from "./dom.js";
+import { element, fill, notice, update } from "./dom.js";
+import { duration } from "./format.js";
+
+/** How long after its pause repeated work may take, before its data counts as old. */
+const OVERDUE_MS = 3000;
+const AGE_CHECK_MS = 500;
 
 /** @param {unknown} error */
 function sentence(error) {
   const text = error instanceof Error ? error.message : String(error);
   return `${text[0].toUpperCase()}${text.slice(1)}.`;
+}
+
+/** The age of the data that one piece of repeated work has drawn. */
+export class Source {
+  /** 0 until there is data. This clock also counts the time in which the machine sleeps. */
+  loadedAt = 0;
+  pauseMs = 0;
+  hasFailed = false;
+
+  renew() {
+    this.loadedAt = Date.now();
+    this.hasFailed = false;
+  }
+
+  get isOld() {
+    return this.loadedAt > 0 && (this.hasFailed || Date.now() > this.loadedAt + this.pauseMs + OVERDUE_MS);
+  }
 }
 
 export class Page {
@@ -17,7 +42,14 @@ export class Page {
   #errors = new Map();
   /** @type {Set<(value?: unknown) => void>} */
   #pauses = new Set();
+  /** @type {Source[]} */
+  #sources = [];
+  /** Which sources were old at the last check. */
+  #oldSources = "";
+  /** What to draw again when data becomes old, or current again. @type {(() => void)[]} */
+  ageViews = [];
   #title = element("h1", {});
+  #age = element("p", { id: "age" });
   #alerts = element("div", { role: "alert" });
 
   /** @param {HTMLElement} main @param {URLSearchParams} parameters @param {() => void} askToSignIn */
@@ -25,6 +57,8 @@ export class Page {
     this.main = main;
     this.parameters = parameters;
     this.askToSignIn = askToSignIn;
+    const timer = setInterval(() => this.showAge(), AGE_CHECK_MS);
+    this.closers.push(() => clearInterval(timer));
   }
 
   /** @param {string} name @param {string} [otherwise] */
@@ -35,7 +69,7 @@ export class Page {
   /** @param {string} title @param {import("./dom.js").Content[]} content */
   show(title, ...content) {
     this.rename(title);
-    fill(this.main, this.#title, this.#alerts, ...content);
+    fill(this.main, this.#title, this.#age, this.#alerts, ...content);
   }
 
   /** @param {string} title */
@@ -89,19 +123,59 @@ export class Page {
   /**
    * Runs some work now and after each pause, while the page is open and visible.
    * @param {number | (() => number)} pauseMs
-   * @param {() => Promise<unknown>} work
+   * @param {(source: Source) => Promise<unknown>} work Work that lasts, such as a stream, renews its source itself.
    */
-  async repeat(pauseMs, work) {
-    await this.attempt(work, work);
-    while (await this.#pause(typeof pauseMs === "number" ? pauseMs : pauseMs())) {
-      // A redraw would swallow a click, or end a selection.
-      const isInUse = this.main.matches(":active") || getSelection()?.type === "Range";
-      if (!document.hidden && !isInUse) await this.attempt(work, work);
+  repeat(pauseMs, work) {
+    const source = new Source();
+    this.#sources.push(source);
+    this.#loop(source, typeof pauseMs === "number" ? () => pauseMs : pauseMs, work);
+    return source;
+  }
+
+  /** @param {Source} source @param {() => number} pauseMs @param {(source: Source) => Promise<unknown>} work */
+  async #loop(source, pauseMs, work) {
+    const load = async () => {
+      const before = source.loadedAt;
+      try {
+        await work(source);
+        // The end of a stream is no news.
+        if (source.loadedAt === before) source.renew();
+      } catch (error) {
+        source.hasFailed = true;
+        throw error;
+      } finally {
+        source.pauseMs = pauseMs();
+        this.showAge();
+      }
+    };
+    await this.attempt(load, work);
+    while (await this.#pause(source.pauseMs)) {
+      // A redraw would swallow a click.
+      if (!document.hidden && !this.main.matches(":active")) await this.attempt(load, work);
     }
+  }
+
+  showAge() {
+    const loaded = this.#sources.filter((it) => it.loadedAt);
+    if (!this.isOpen || !loaded.length) return;
+    const old = loaded.filter((it) => it.isOld);
+    /** @param {number} at */
+    const ago = (at) =>
+      Date.now() - at < 1000 ? "just now" : `${duration(1000 * Math.floor((Date.now() - at) / 1000))} ago`;
+    const text = old.length
+      ? `Out of date: this data was read ${ago(Math.min(...old.map((it) => it.loadedAt)))}.`
+      : `Updated ${ago(Math.max(...loaded.map((it) => it.loadedAt)))}.`;
+    update(this.#age, text);
+    this.main.classList.toggle("old", old.length > 0);
+    const oldSources = old.map((it) => this.#sources.indexOf(it)).join();
+    if (oldSources === this.#oldSources) return;
+    this.#oldSources = oldSources;
+    for (const view of this.ageViews) view();
   }
 
   /** Runs all repeated work now. */
   endPauses() {
+    this.showAge();
     for (const end of this.#pauses) end();
   }
 

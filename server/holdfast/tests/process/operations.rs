@@ -3,6 +3,7 @@
 mod browser;
 mod dev;
 mod drills;
+mod freshness;
 mod incidents;
 mod needs_chromium;
 mod needs_prometheus;

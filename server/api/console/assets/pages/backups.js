@@ -1,9 +1,8 @@
 // Whether each keyspace is backed up.
 
 import { report } from "../api.js";
-import { hasState } from "../cluster.js";
-import { describe, fetchFindings } from "../cluster.js";
-import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
+import { describe, fetchFindings, hasState, NO_VERDICT } from "../cluster.js";
+import { badge, element, hint, keyspaceLink, notice, numbers, Table, update } from "../dom.js";
 import { count, duration, plural, time } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -13,6 +12,7 @@ function stateOf({ name, state }, findings) {
   const finding = findings.find((it) => it.keyspace === name) ?? findings.find((it) => !it.keyspace && !it.node_id);
   if (!state) return ["bad", "no leader"];
   if (state.revision === "1") return ["", "empty"];
+  if (finding === NO_VERDICT) return ["warn", "unknown"];
   if (finding) return ["bad", finding.label];
   if (!state.backup?.revision) return ["bad", "none"];
   return state.backup.verified_at_ms ? ["good", "good"] : ["warn", "not verified yet"];
@@ -46,18 +46,18 @@ export function backups(page) {
   page.show("Backups", verdict, table.element, note);
   page.repeat(5000, async () => {
     const [{ nodes, keyspaces = [] }, all] = await Promise.all([report("activity"), fetchFindings()]);
-    findings = all.filter((it) => it.kind.startsWith("Backup"));
+    findings = all.filter((it) => it === NO_VERDICT || it.kind.startsWith("Backup"));
     const { bad = [], warn = [], good = [], "": empty = [] } = Object.groupBy(keyspaces, (it) => state(it)[0]);
     if (!nodes.some((/** @type {Message} */ node) => node.writes_backups)) {
-      fill(verdict, notice("warn", "No node writes backups. To start them, set backup.to on every node."));
+      update(verdict, notice("warn", "No node writes backups. To start them, set backup.to on every node."));
     } else if (bad.length) {
-      fill(verdict, notice("bad", `${plural(bad.length, "keyspace")} without a good backup.`));
+      update(verdict, notice("bad", `${plural(bad.length, "keyspace")} without a good backup.`));
     } else if (findings.length) {
-      fill(verdict, notice("bad", `${describe(findings[0])}.`));
+      update(verdict, notice("bad", `${describe(findings[0])}.`));
     } else if (warn.length) {
-      fill(verdict, notice("warn", `${plural(warn.length, "backup")} not verified yet.`));
+      update(verdict, notice("warn", `${plural(warn.length, "backup")} not verified yet.`));
     } else {
-      fill(verdict, notice("good", "Every keyspace with data has a good backup."));
+      update(verdict, notice("good", "Every keyspace with data has a good backup."));
     }
     table.show([...bad, ...warn, ...good, ...empty]);
   });

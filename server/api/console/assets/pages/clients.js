@@ -2,7 +2,7 @@
 
 import { report } from "../api.js";
 import { missingNodes } from "../cluster.js";
-import { element, facts, field, fill, hint, keyspaceLink, numbers, Table } from "../dom.js";
+import { element, facts, field, hint, keyspaceLink, numbers, Table, update } from "../dom.js";
 import { count, duration } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -57,7 +57,7 @@ export function clients(page) {
       ["Hosts", count(hosts.size)],
       ["Watches", count(sum("watches"))],
     ]);
-    fill(
+    update(
       summary,
       missingNodes(nodes, "clients"),
       entries,

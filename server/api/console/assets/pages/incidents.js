@@ -9,7 +9,6 @@ import {
   element,
   facts,
   field,
-  fill,
   form,
   heading,
   hint,
@@ -214,7 +213,7 @@ export function incident(page) {
     timeline.show(incident.timeline ?? []);
     /** @type {Message[]} */
     const written = incident.notes ?? [];
-    fill(
+    update(
       notes,
       written.map((it) =>
         element(

@@ -4,7 +4,7 @@ import { call, defaultKeyspace, Refusal } from "../api.js";
 import { decode, escaped, fromEscaped, fromPlain, label, plain } from "../bytes.js";
 import { mayWrite } from "../caller.js";
 import { difference } from "../diff.js";
-import { button, element, facts, field, fill, heading, hint, keyspaceLink, notice } from "../dom.js";
+import { address, button, element, facts, field, fill, heading, hint, keyspaceLink, link, notice } from "../dom.js";
 import { count, size } from "../format.js";
 import { UNNAMED } from "./keys.js";
 
@@ -25,8 +25,12 @@ class KeyPage {
   outcome = element("div", { role: "status" });
   editor = element("div", { id: "editor" });
   versions = element("div", { id: "history" });
-  /** The version that the editor shows. @type {Message | undefined} */
+  /** The newest version that is known. A change is compared with it. @type {Message | undefined} */
   current;
+  /** The version as of `revision`. @type {Message | undefined} */
+  past;
+  /** The revision at which `current` was read. */
+  readAt = "";
 
   /** @param {import("../page.js").Page} page */
   constructor(page) {
@@ -34,6 +38,8 @@ class KeyPage {
     this.keyspace = page.parameter("keyspace", defaultKeyspace());
     this.key = fromEscaped(page.parameter("key"));
     this.mayWrite = mayWrite(this.keyspace, this.key);
+    /** The revision as of which the value is shown. Empty for the latest. */
+    this.revision = page.parameter("revision").replace(/^0+/, "");
   }
 
   /** @param {string} revision @returns {Promise<Message | undefined>} */
@@ -42,10 +48,11 @@ class KeyPage {
   }
 
   async load() {
-    this.current = await this.read("0");
+    const { kvs, header } = await call("kv/range", { key: this.key }, this.keyspace);
+    [this.current, this.readAt] = [kvs?.[0], header.revision];
+    if (this.revision) this.past = await this.read(this.revision);
     this.showValue();
-    const from = this.page.parameter("revision");
-    const newest = this.current ?? (from ? await this.read(from) : undefined);
+    const newest = this.current ?? this.past;
     fill(
       this.versions,
       !newest && this.mayWrite && hint("To restore a deleted key, look for it under Keys, as of an earlier revision."),
@@ -54,9 +61,11 @@ class KeyPage {
   }
 
   showValue() {
-    const [kv, value] = [this.current, valueIn(this.current)];
+    const kv = this.revision ? this.past : this.current;
+    const value = valueIn(kv);
     const entries = facts([
       ["Keyspace", this.keyspace ? keyspaceLink(this.keyspace) : UNNAMED],
+      ["As of revision", this.revision || this.readAt],
       ["Version", count(kv?.version)],
       ["Written at revision", kv?.mod_revision ?? "–"],
       ["Size", size(decode(kv?.value).length)],
@@ -64,10 +73,21 @@ class KeyPage {
     ]);
     const shown = kv
       ? element("pre", { className: "card", tabIndex: 0 }, plain(kv.value) ?? escaped(kv.value))
-      : hint("This key does not exist.");
+      : hint(this.revision ? "This key did not exist then." : "This key does not exist.");
+    if (kv?.mod_revision !== this.current?.mod_revision) {
+      const latest = link("Show the latest", "key", this.#address());
+      const change = `This is the key as of revision ${this.revision}. It ${this.current ? "has changed" : "was deleted"} since. `;
+      const restore = kv && this.mayWrite && this.#actions(button("Restore", () => this.preview(value), "primary"));
+      return fill(this.editor, notice("warn", change, latest), entries, shown, restore);
+    }
     const edit = button(kv ? "Edit" : "Create", () => this.edit(value ?? ""), "primary");
     const actions = this.#actions(edit, kv && button("Delete", () => this.preview(null)));
     fill(this.editor, entries, shown, this.mayWrite ? actions : hint("You may only read this key."));
+  }
+
+  /** The parameters of this page for the latest value. */
+  #address() {
+    return { ...(this.keyspace && { keyspace: this.keyspace }), key: escaped(this.key) };
   }
 
   /** @param {Content[]} buttons */
@@ -113,26 +133,36 @@ class KeyPage {
       success: [value === null ? { request_delete_range: { key } } : { request_put: { key, value, lease } }],
     };
     const { succeeded, header } = await call("kv/txn", request, this.keyspace);
+    this.revision = "";
+    if (this.page.isOpen) history.replaceState(null, "", address("key", this.#address()));
+    if (!succeeded) return this.#showConflict(value);
+    // The write has happened, also if this read fails.
+    await this.load().finally(() => this.#showSuccess(before, value, lease, header.revision));
+  }
+
+  /** @param {Value} value */
+  async #showConflict(value) {
     await this.load();
-    if (!succeeded) {
-      fill(
-        this.outcome,
-        notice(
-          "warn",
-          "The key has changed since it was read, so nothing was written. The preview now starts from its new value.",
-        ),
-      );
-      return this.preview(value);
+    if (valueIn(this.current) === value) {
+      // An earlier attempt may have lost its answer.
+      const state =
+        value === null ? "is already deleted" : `already has this value, since revision ${this.current?.mod_revision}`;
+      return fill(this.outcome, notice("warn", `The key ${state}.`));
     }
+    const text =
+      "The key has changed since it was read, so nothing was written. The preview now starts from its new value.";
+    fill(this.outcome, notice("warn", text));
+    this.preview(value);
+  }
+
+  /** @param {Message | undefined} before @param {Value} value @param {string | undefined} lease @param {string} revision */
+  #showSuccess(before, value, lease, revision) {
     const undo = button("Undo", () => {
       // The compare must be against this write, so that an undo never overwrites a later change.
-      this.current = value === null ? undefined : { mod_revision: header.revision, value, lease };
+      this.current = value === null ? undefined : { mod_revision: revision, value, lease };
       return this.page.attempt(() => this.write(valueIn(before), before?.lease));
     });
-    fill(
-      this.outcome,
-      notice("good", `${value === null ? "Deleted" : "Saved"} at revision ${header.revision}. `, undo),
-    );
+    fill(this.outcome, notice("good", `${value === null ? "Deleted" : "Saved"} at revision ${revision}. `, undo));
     undo.focus();
   }
 
@@ -188,5 +218,9 @@ export function key(page) {
     heading("History"),
     shown.versions,
   );
+  // The second click of a double click would hit the button that has taken the place of the first.
+  /** @param {MouseEvent} event */
+  const ignoreRepeat = (event) => event.detail > 1 && event.stopPropagation();
+  page.main.addEventListener("click", ignoreRepeat, { capture: true });
   page.attempt(() => shown.load());
 }

@@ -2,8 +2,8 @@
 
 import { report } from "../api.js";
 import { LiveCharts, MEASURES } from "../charts.js";
-import { Cluster, describe, nodeLink, nodeName, nodeRole, toneOf } from "../cluster.js";
-import { badge, button, element, fill, heading, keyspaceLink, link, notice, Table, update } from "../dom.js";
+import { Cluster, describe, nodeLink, nodeName, nodeRole, PLACEMENT_PACE, toneOf } from "../cluster.js";
+import { badge, button, element, heading, keyspaceLink, link, notice, Table, update } from "../dom.js";
 import { count, duration, micros, plural } from "../format.js";
 import { links } from "./links.js";
 
@@ -90,7 +90,9 @@ class ClusterMap {
   #verdict() {
     const { cluster } = this;
     const { nodes, keyspaces } = cluster;
-    const up = nodes.filter((node) => !cluster.isDown(node.id)).length;
+    if (!cluster.isLive) return notice("bad", "The state of the nodes is unknown, because no report arrives.");
+    const tones = nodes.map((node) => cluster.nodeState(node.id)[0]);
+    const up = tones.filter((tone) => tone === "good" || tone === "warn").length;
     const all = plural(keyspaces.length, "keyspace");
     const byLabel = Map.groupBy(keyspaces, (it) => cluster.health(it)[1]);
     /** @type {Record<string, string>} */
@@ -106,9 +108,11 @@ class ClusterMap {
     const others = findings.filter((it) => !(it.label in words) && !["NodeDown", "ZoneLost"].includes(it.kind));
     sentences.push(...others.slice(0, FINDINGS_SHOWN).map((it) => `${describe(it)}.`));
     // The loss of a node is known before its findings arrive.
-    const isGood = !findings.length && up === nodes.length;
+    const leaderless = keyspaces.filter((it) => !cluster.hasLeader(it)).length;
+    const isGood = cluster.isJudged && !findings.length && !leaderless && up === nodes.length;
+    if (!sentences.length && leaderless) sentences.push(`${count(leaderless)} of ${all} ${words["no leader"]}.`);
     if (!sentences.length) sentences.push(`${all} with a leader${isGood ? ", and every voter is current" : ""}.`);
-    const tone = isGood ? "good" : toneOf(findings[0] ?? {});
+    const tone = isGood ? "good" : byLabel.has("no quorum") ? "bad" : toneOf(findings[0] ?? {});
     const text = sentences.join(" ");
     return notice(
       tone,
@@ -159,7 +163,7 @@ class ClusterMap {
       return chip;
     });
     const lag = this.cluster.worstLag(node.id);
-    const progress = tone === "bad" ? "" : lag ? `${count(lag.entries)} entries behind` : "current";
+    const progress = tone === "bad" || !tone ? "" : lag ? `${count(lag.entries)} entries behind` : "current";
     const duty = node.role ? badge("", nodeRole(node)) : element("span", {}, `leads ${led.length}`);
     return element(
       "div",
@@ -171,16 +175,16 @@ class ClusterMap {
   }
 }
 
-/** @param {string} zone @param {Message[]} outlooks */
-function whatIf(zone, outlooks) {
-  const stops = outlooks.filter((it) => !it.leader_then);
-  const misses = outlooks.filter((it) => it.leader_then && it.broken);
-  const moves = outlooks.filter((it) => it.leader_then && it.leader_then !== it.leader_now);
-  /** @param {Message} it @param {string} when */
-  const slowest = (it, when) =>
-    Math.max(0, ...(it.writes ?? []).map((/** @type {Message} */ w) => Number(w[when] ?? 0)));
+/** The answer to "What if this zone is lost?". It follows the cluster, and never outlasts a change of a node. */
+class WhatIf {
+  #summary = element("div", { ariaLive: "polite" });
+  #zone = "";
+  /** With the zone, and the cluster's `changes`, when it was asked for. @type {Message | undefined} */
+  #answer;
+  /** @type {import("../page.js").Source | undefined} */
+  #source;
   /** @type {Table<Message>} */
-  const table = new Table(
+  #table = new Table(
     [
       { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
       { title: "Owner", cell: (it) => it.owner },
@@ -194,13 +198,51 @@ function whatIf(zone, outlooks) {
     ],
     "No leader would move.",
   );
-  const summary = `${plural(stops.length, "keyspace")} would stop, ${misses.length} would miss an objective, and ${plural(moves.length, "leader")} would move.`;
-  const tone = stops.length ? "bad" : misses.length ? "warn" : "good";
-  return [
-    heading(`If ${zone} is lost`),
-    notice(tone, summary),
-    table.show([...new Set([...stops, ...misses, ...moves])]),
-  ];
+  element = element("div", { id: "what-if" }, this.#summary, this.#table.element);
+
+  /** @param {Cluster} cluster */
+  constructor(cluster) {
+    this.cluster = cluster;
+    cluster.views.push(() => this.#draw());
+  }
+
+  /** @param {string} zone */
+  ask(zone) {
+    this.#zone = zone;
+    this.#source ??= this.cluster.repeat(PLACEMENT_PACE, () => this.#load());
+    this.cluster.page.endPauses();
+    this.#draw();
+    this.#summary.scrollIntoView({ block: "nearest" });
+  }
+
+  async #load() {
+    const [zone, changes] = [this.#zone, this.cluster.changes];
+    this.#answer = { ...(await report("what-if", { lost: [zone] })), zone, changes };
+    this.#draw();
+    if (zone !== this.#zone) await this.#load();
+  }
+
+  #draw() {
+    const [answer, { cluster }] = [this.#answer, this];
+    if (!this.#zone) return;
+    const title = heading(`If ${this.#zone} is lost`);
+    const isCurrent = answer?.zone === this.#zone && answer.changes === cluster.changes;
+    this.#table.element.hidden = !isCurrent || !cluster.isLive || Boolean(this.#source?.isOld);
+    if (this.#table.element.hidden) return update(this.#summary, title, notice("", "Waiting for a current answer."));
+    /** @type {Message[]} */
+    const outlooks = answer?.keyspaces ?? [];
+    const stops = outlooks.filter((it) => !it.leader_then);
+    const misses = outlooks.filter((it) => it.leader_then && it.broken);
+    const moves = outlooks.filter((it) => it.leader_then && it.leader_then !== it.leader_now);
+    const summary = `${plural(stops.length, "keyspace")} would stop, ${misses.length} would miss an objective, and ${plural(moves.length, "leader")} would move.`;
+    update(this.#summary, title, notice(stops.length ? "bad" : misses.length ? "warn" : "good", summary));
+    this.#table.show([...new Set([...stops, ...misses, ...moves])]);
+  }
+}
+
+/** @param {Message} outlook @param {string} when */
+function slowest({ writes = [] }, when) {
+  return Math.max(0, ...writes.map((/** @type {Message} */ it) => Number(it[when] ?? 0)));
 }
 
 /** @param {Cluster} cluster */
@@ -222,15 +264,10 @@ function latestIncident(incident) {
 
 /** @param {import("../page.js").Page} page */
 export function map(page) {
-  const outlook = element("div", { ariaLive: "polite" });
   const cluster = new Cluster(page);
   const charts = new LiveCharts(cluster, [MEASURES.requests, MEASURES.slowest, MEASURES.lag], { onLoad: () => draw() });
-  const shown = new ClusterMap(cluster, charts, (zone) =>
-    page.attempt(async () => {
-      fill(outlook, whatIf(zone, (await report("what-if", { lost: [zone] })).keyspaces ?? []));
-      outlook.firstElementChild?.scrollIntoView({ block: "nearest" });
-    }),
-  );
+  const whatIf = new WhatIf(cluster);
+  const shown = new ClusterMap(cluster, charts, (zone) => whatIf.ask(zone));
   /** @type {Table<Message[]>} */
   const risks = new Table(
     [
@@ -240,12 +277,13 @@ export function map(page) {
       },
       { title: "Risk", cell: (all) => all[0].risks.join("; ") },
     ],
-    "No keyspace is at risk.",
+    "",
   );
-  page.show("Map", shown.element, outlook, charts.element, heading("At risk"), risks.element);
+  page.show("Map", shown.element, whatIf.element, charts.element, heading("At risk"), risks.element);
   const draw = cluster.followPlacement(() => {
     shown.draw();
     const atRisk = cluster.keyspaces.filter((keyspace) => keyspace.risks);
+    risks.empty = cluster.isJudged ? "No keyspace is at risk." : "Unknown.";
     risks.show([...Map.groupBy(atRisk, (keyspace) => keyspace.risks.join()).values()]);
   });
   cluster.repeat(ESTIMATES_PACE, async () => {

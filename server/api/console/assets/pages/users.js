@@ -2,13 +2,13 @@
 
 import { call } from "../api.js";
 import { below, escaped } from "../bytes.js";
-import { element, fill, heading, hint, notice, Table } from "../dom.js";
+import { element, heading, hint, notice, Table, update } from "../dom.js";
 
 /** @import { Message } from "../api.js" */
 
 /** Each user and each role takes its own requests. A browser sends six at once. */
 const REQUESTS_AT_ONCE = 6;
-const RETRY_PAUSE_MS = 5000;
+const PAUSE_MS = 5000;
 /** @type {Record<string, string>} */
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
@@ -88,14 +88,16 @@ export function users(page) {
       table.show(rows);
     } while (rows.length < names.length && page.isOpen);
   };
-  let isComplete = false;
-  page.repeat(RETRY_PAUSE_MS, async () => {
-    if (isComplete) return;
-    const { enabled } = await call("auth/status", {});
+  /** The revision of the users and roles that the tables show in full. @type {string | undefined} */
+  let shown;
+  page.repeat(PAUSE_MS, async () => {
+    const { enabled, authRevision } = await call("auth/status", {});
     const off = notice("warn", "Authentication is off. Every client may read and write all keys.");
-    fill(status, enabled ? notice("good", "Authentication is on.") : off);
+    update(status, enabled ? notice("good", "Authentication is on.") : off);
+    if (shown === String(authRevision)) return;
+    all.length = 0;
     await list(users, all, (await call("auth/user/list", {})).users, (name) => call("auth/user/get", { name }));
     await list(roles, [], (await call("auth/role/list", {})).roles, readRole);
-    isComplete = true;
+    shown = String(authRevision);
   });
 }

@@ -139,6 +139,18 @@ impl Browser {
         self.wait_for(&format!("({CLICK})({})", json!(text))).await;
     }
 
+    /// Clicks twice with the mouse, in the middle of the element that `xpath` finds.
+    pub async fn double_click(&self, xpath: &str, gap_ms: u32) {
+        let query = json!({"using": "xpath", "value": xpath});
+        let find = async || self.send("/element", query.clone()).await;
+        let element = until(xpath, PATIENCE, find).await;
+        let [down, up] = ["pointerDown", "pointerUp"].map(|it| json!({"type": it, "button": 0}));
+        let to = json!({"type": "pointerMove", "origin": element, "x": 0, "y": 0});
+        let steps = json!([to, down, up, {"type": "pause", "duration": gap_ms}, down, up]);
+        let actions = json!({"actions": [{"type": "pointer", "id": "mouse", "actions": steps}]});
+        self.send("/actions", actions).await.unwrap();
+    }
+
     /// Replaces the text of the field with this label.
     pub async fn fill(&self, label: &str, text: &str) {
         let xpath = format!("//label[text()='{label}']/*");

@@ -19,7 +19,7 @@ use crate::{
 const HTML: &str = r#"<img src=x onerror="document.title='broken'"><b>bold</b>"#;
 
 /// Opens the address that `holdfast dev` has printed.
-async fn open_console(dev: &Dev) -> Browser {
+pub(super) async fn open_console(dev: &Dev) -> Browser {
     let browser = Browser::start(dev.dir.path()).await;
     let printed = dev.printed();
     let (_, rest) = printed.split_once("console: ").unwrap();
@@ -64,15 +64,8 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         // This console is served by the node that will be killed.
         let browser = open_console(&dev).await;
         browser.sees("[aria-label=zone-a]", "node-1").await;
-        // Retry: the prediction does not refresh itself, and on a busy machine another node may stall for a moment.
-        until("a prediction", PATIENCE, async || {
-            browser.click("What if zone-a is lost?").await;
-            let shown = browser
-                .evaluate("document.querySelector('main').innerText")
-                .await;
-            holds_in(shown.to_string().contains("0 keyspaces would stop"), shown)
-        })
-        .await;
+        browser.click("What if zone-a is lost?").await;
+        browser.sees("main", "0 keyspaces would stop").await;
         browser.screenshot("what-if").await;
 
         let record = "new MutationObserver(() => window.firstNotice ??= document.querySelector('.zone.bad') \
