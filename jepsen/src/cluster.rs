@@ -27,6 +27,7 @@ use async_trait::async_trait;
 pub use holdfast_links::LinkFault;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::machine::ClusterLog;
 use crate::history::NodeId;
 
 /// A node of a cluster under test.

@@ -8,6 +8,7 @@ mod elsewhere;
 mod healing;
 mod matrix;
 pub mod mixed;
+pub mod operator;
 pub mod planted;
 mod surroundings;
 

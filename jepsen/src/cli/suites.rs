@@ -16,6 +16,7 @@ use crate::{
     suite::{
         self, Suite, Surroundings,
         mixed::{Mixed, MixedArgs, SEEDS_MAX},
+        operator::{Operator, OperatorArgs},
         planted,
     },
     terminal, tls, users,
@@ -28,7 +29,7 @@ pub(super) struct SuiteArgs {
     /// Directory for the runs and the scoreboard [default: holdfast-jepsen-runs/TIME-SUITE]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Seed from which each scenario's seed is derived; for `mixed`, the first seed [default: random, and printed]
+    /// Seed from which each scenario's seed is derived; for `mixed` and `operator`, the first seed [default: random, and printed]
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// Run only the scenarios whose names contain one of these comma-separated words; for `mixed`, the seeds that
@@ -50,12 +51,17 @@ pub(super) struct SuiteArgs {
     /// Give each local cluster with an odd number of nodes an arbiter and a reader, except for incidents
     #[arg(long)]
     roles: bool,
-    /// For `mixed`: number of seeds in a row [default: 200, or as many as --time allows]. For `planted`: number of
-    /// seeds for each bug and for the server without bugs [default: 1]
+    /// For `mixed`: number of seeds in a row [default: 200, or as many as --time allows]. For `operator`: the same
+    /// [default: 30]. For `planted`: number of seeds for each bug and for the server without bugs [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=SEEDS_MAX))]
     seeds: Option<u64>,
+    /// For `mixed` and `operator`: number of seeds at a time [default: 1 for `mixed`; two for each core for `operator`]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    jobs: Option<u16>,
     #[command(flatten)]
     mixed: MixedArgs,
+    #[command(flatten)]
+    operator: OperatorArgs,
     /// For `planted`: checkout of Holdfast in which cargo builds the server with bugs [default: the
     /// checkout of this program, or the current one]
     #[arg(long, value_name = "DIR")]
@@ -69,11 +75,20 @@ pub(super) struct SuiteArgs {
 }
 
 pub(super) async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
+    if args.suite != Suite::Operator && args.operator != OperatorArgs::default() {
+        bail!("only the suite operator takes --steps and --no-shrink");
+    }
     if args.suite == Suite::Mixed {
         return run_mixed(args).await;
     }
     if args.mixed != MixedArgs::default() {
-        bail!("only the suite mixed takes --time, --jobs and --old-bin");
+        bail!("only the suite mixed takes --time and --old-bin");
+    }
+    if args.suite == Suite::Operator {
+        return run_operator(args).await;
+    }
+    if args.jobs.is_some() {
+        bail!("only the suites mixed and operator take --jobs");
     }
     if args.backup && args.target != Target::Holdfast {
         bail!("--backup needs --target holdfast");
@@ -159,9 +174,11 @@ pub(super) async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     ))
 }
 
-async fn run_mixed(args: SuiteArgs) -> anyhow::Result<ExitCode> {
+/// Refuses the options of a set-up, for a suite that draws its own.
+fn refuse_set_up(args: &SuiteArgs, advice: &str) -> anyhow::Result<()> {
+    let suite = args.suite.name();
     if args.target != Target::Holdfast {
-        bail!("the suite mixed does not support {}", args.target);
+        bail!("the suite {suite} does not support {}", args.target);
     }
     if args.backup
         || args.roles
@@ -169,12 +186,43 @@ async fn run_mixed(args: SuiteArgs) -> anyhow::Result<ExitCode> {
         || tls::dialer().is_secure()
         || users::are_wanted()
     {
-        bail!(
-            "the suite mixed draws backups, roles, distance, TLS and users itself; choose among its seeds with --only"
-        );
+        bail!("the suite {suite} draws backups, roles, distance, TLS and users itself; {advice}");
     }
+    Ok(())
+}
+
+async fn run_operator(args: SuiteArgs) -> anyhow::Result<ExitCode> {
+    refuse_set_up(&args, "--list shows what each seed draws")?;
+    if !args.only.is_empty() {
+        bail!("the suite operator takes no --only; choose with --seed, --seeds and --steps");
+    }
+    let first = drawn(args.seed);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let operator = Operator {
+        args: args.operator,
+        seeds: (0..args.seeds.unwrap_or(30))
+            .map(|it| first.wrapping_add(it))
+            .collect(),
+        jobs: args.jobs.map_or(2 * cores, usize::from),
+        bin: args.bin,
+        out: args.out.unwrap_or_else(|| suite::default_dir("operator")),
+    };
+    if args.list {
+        operator.list();
+        return Ok(ExitCode::SUCCESS);
+    }
+    terminal::note(format_args!(
+        "suite operator: from seed {first}, evidence in {}",
+        operator.out.display()
+    ));
+    Ok(code(operator.run(interruption()?).await?))
+}
+
+async fn run_mixed(args: SuiteArgs) -> anyhow::Result<ExitCode> {
+    refuse_set_up(&args, "choose among its seeds with --only")?;
     let mixed = Mixed {
         args: args.mixed.clone(),
+        jobs: args.jobs.unwrap_or(1),
         seed: drawn(args.seed),
         seeds: args.seeds,
         only: args.only.clone(),

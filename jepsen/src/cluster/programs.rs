@@ -33,7 +33,7 @@ pub fn holdfastctl(cluster: &dyn Cluster) -> Command {
 
 /// Finds `holdfastctl` next to the server, next to the harness, or in `PATH`. A server with planted bugs is built
 /// without it.
-fn find_control(server: Option<PathBuf>, harness_dirs: Vec<PathBuf>) -> PathBuf {
+pub fn find_control(server: Option<PathBuf>, harness_dirs: Vec<PathBuf>) -> PathBuf {
     let beside_server = server.map(|server| server.with_file_name(CONTROL));
     let beside_harness = harness_dirs.into_iter().map(|dir| dir.join(CONTROL));
     let mut files = beside_server.into_iter().chain(beside_harness);

@@ -29,6 +29,8 @@ pub enum Suite {
     Healing,
     /// Each seed draws a set-up, a workload and faults
     Mixed,
+    /// Each seed draws an operator's commands, and checks that none loses, leaks or misleads
+    Operator,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
 }
@@ -42,6 +44,7 @@ impl Suite {
             Suite::Full => "full",
             Suite::Healing => "healing",
             Suite::Mixed => "mixed",
+            Suite::Operator => "operator",
             Suite::Planted => "planted",
         }
     }
@@ -187,7 +190,7 @@ const FULL_MORE: &[Line] = &[
         .crowded(),
 ];
 
-/// Returns the scenarios of a suite that apply to `target`. The suites `mixed` and `planted` have their own.
+/// Returns the scenarios of a suite that apply to `target`. The suites `mixed`, `operator` and `planted` have their own.
 pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
     let secs = Duration::from_secs;
     let fits = |line: &&Line| target == Target::Holdfast || !line.holdfast_only;
@@ -231,7 +234,7 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
             entries_of_all
         }
         Suite::Healing if target == Target::Holdfast => healing::scenarios(),
-        Suite::Healing | Suite::Mixed | Suite::Planted => Vec::new(),
+        Suite::Healing | Suite::Mixed | Suite::Operator | Suite::Planted => Vec::new(),
     }
 }
 

@@ -40,9 +40,6 @@ pub struct MixedArgs {
     /// For `mixed`: start no further run after this time
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     time: Option<Duration>,
-    /// For `mixed`: number of runs at a time [default: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
-    jobs: Option<u16>,
     /// For `mixed`: the program of the last release, which some runs upgrade
     #[arg(long, value_name = "FILE")]
     old_bin: Option<PathBuf>,
@@ -50,8 +47,10 @@ pub struct MixedArgs {
 
 /// One execution of the suite.
 pub struct Mixed {
-    /// The bounds of time and parallelism, and the last release.
+    /// The bound of time, and the last release.
     pub args: MixedArgs,
+    /// The number of runs at a time.
+    pub jobs: u16,
     /// The first seed.
     pub seed: u64,
     /// The number of seeds in a row.
@@ -149,7 +148,7 @@ impl Mixed {
                 drawn,
             )
         });
-        let mut runs = runs.buffer_unordered(self.args.jobs.unwrap_or(1).into());
+        let mut runs = runs.buffer_unordered(self.jobs.into());
         let mut valid_pairs = BTreeSet::new();
         while let Some((row, drawn)) = runs.next().await {
             let verdict = verdict_word(row.verdict);
