@@ -191,11 +191,14 @@ fn check(
         lag.is_some_and(|lag| *lag <= limits::HAND_OVER_LAG_ENTRIES_MAX)
     };
     for node in new.difference(&present).copied() {
+        // A few large entries can hold all the data, so a small lag alone does not show that a learner has it.
+        let matched = status.matched.get(&node).copied().flatten();
+        let has_earlier_data = matched >= Some(status.membership_index);
         let why = if !status.learners.contains(&node) {
             "it is not a learner yet".to_owned()
         } else if !is_well(node) {
             "it is unreachable or stalled".to_owned()
-        } else if !has_log(node) {
+        } else if !has_log(node) || !has_earlier_data {
             match lags.get(&node) {
                 Some(lag) => format!("it lacks {lag} entries"),
                 None => "it has not answered yet".to_owned(),
@@ -272,6 +275,11 @@ mod tests {
         };
         let behind = leads(&[(2, 0), (3, 0), (4, 1_001)]);
         assert_eq!(not_ready(checked(&behind, &[1, 2, 4], &[])), 4);
+        let copying = Status {
+            membership_index: 4_995,
+            ..caught_up.clone()
+        };
+        assert_eq!(not_ready(checked(&copying, &[1, 2, 4], &[])), 4);
         let unknown = leads(&[(2, 0), (3, 0)]);
         assert_eq!(not_ready(checked(&unknown, &[1, 2, 4], &[])), 4);
         assert_eq!(not_ready(checked(&caught_up, &[1, 2, 4], &[4])), 4);

@@ -40,6 +40,8 @@ pub struct Status {
     pub changing: bool,
     /// The new voters during joint consensus. Empty otherwise.
     pub joining: BTreeSet<NodeId>,
+    /// The index of the entry that holds the current membership.
+    pub membership_index: u64,
 }
 
 impl RaftGroup {
@@ -65,6 +67,7 @@ impl RaftGroup {
             changing: configs.len() > 1 || committed != metrics.membership_config.log_id(),
             joining: configs.get(1).into_iter().flatten().copied().collect(),
             voters: membership.voter_ids().collect(),
+            membership_index: metrics.membership_config.log_id().map_or(0, |id| id.index),
             last_log_index: metrics.last_log_index.unwrap_or(0),
             committed_index: metrics.local_committed.map_or(0, |id| id.index),
             matched: metrics
