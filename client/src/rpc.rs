@@ -184,6 +184,7 @@ rpc!(v1::ListMembersRequest => v1::ListMembersResponse, MembershipClient.list_me
 rpc!(v1::AddMemberRequest => v1::AddMemberResponse, MembershipClient.add_member, MembershipAddMember);
 rpc!(v1::DrainMemberRequest => v1::DrainMemberResponse, MembershipClient.drain_member, MembershipDrainMember);
 rpc!(v1::RemoveMemberRequest => v1::RemoveMemberResponse, MembershipClient.remove_member, MembershipRemoveMember);
+rpc!(v1::PlanDepartureRequest => v1::PlanDepartureResponse, MembershipClient.plan_departure, MembershipPlanDeparture);
 rpc!(v1::ListEventsRequest => v1::ListEventsResponse, MembershipClient.list_events, MembershipListEvents);
 rpc!(v1::PauseAutopilotRequest => v1::PauseAutopilotResponse, MembershipClient.pause_autopilot, MembershipPauseAutopilot);
 rpc!(v1::ListFeaturesRequest => v1::ListFeaturesResponse, MembershipClient.list_features, MembershipListFeatures);

@@ -21,6 +21,7 @@ Exit codes:
   5      get, node: the key or the node does not exist
   6      a check found a problem
   7      the wait timed out; the cluster continues with the change
+  8      only a part was done; the output names it
   128+N  bench, lock, elect, rolling-restart: stopped by signal N
 If a command that you gave fails, its exit code is passed on.";
 
@@ -40,6 +41,7 @@ pub enum Code {
     NotFound = 5,
     AtRisk = 6,
     Unfinished = 7,
+    Partial = 8,
     HungUp = 129,
     Interrupted = 130,
     Terminated = 143,
@@ -85,6 +87,17 @@ impl Failure {
         } else {
             Err(Failure::Child(status))
         }
+    }
+
+    /// Adds what the command had already changed when it failed. A code that says "nothing was changed" becomes
+    /// [`Code::Partial`].
+    #[must_use]
+    pub fn after(self, done: impl fmt::Display) -> Self {
+        let code = match self.code() {
+            Code::Failed | Code::Usage | Code::Unreachable | Code::NotFound => Code::Partial,
+            code => code,
+        };
+        Failure::Stopped(code, format!("{self}\nalready done: {done}"))
     }
 
     /// Returns the exit code of the process. The code of a failed child process is passed on, as a shell does.

@@ -12,9 +12,10 @@ use holdfast_proto::{
         MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     },
     v1::{
-        AddMemberRequest, DrainMemberRequest, EnableFeatureRequest, ListEventsRequest,
-        ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse, ListMembersRequest,
-        ListMembersResponse, Member, MemberRole, PauseAutopilotRequest, RemoveMemberRequest,
+        AddMemberRequest, DepartureEffect, DrainMemberRequest, EnableFeatureRequest,
+        ListEventsRequest, ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse,
+        ListMembersRequest, ListMembersResponse, Member, MemberRole, PauseAutopilotRequest,
+        PlanDepartureRequest, RemoveMemberRequest,
     },
 };
 use tokio::task::JoinSet;
@@ -49,8 +50,7 @@ impl Admin<'_> {
 
     /// Moves all replicas off a node, which stays a member.
     ///
-    /// With `force`, a keyspace may be left with fewer working voters. A step that would lose a quorum is always
-    /// refused.
+    /// With `force`, a keyspace may survive less afterwards. A step that would lose a quorum is always refused.
     pub async fn drain_node(self, id: u64, force: bool) -> Result<()> {
         let request = DrainMemberRequest {
             id,
@@ -76,6 +76,15 @@ impl Admin<'_> {
             .run(RemoveMemberRequest { id, force })
             .await
             .map(drop)
+    }
+
+    /// Returns what a drain or a removal would do to each affected keyspace, or fails as that call would. Changes
+    /// nothing.
+    pub async fn plan_departure(
+        self,
+        request: PlanDepartureRequest,
+    ) -> Result<Vec<DepartureEffect>> {
+        Ok(self.read_from_upgraded(request).await?.effects)
     }
 
     /// Returns the events that the cluster has kept, oldest first, optionally only from the time `since`. Needs no

@@ -23,8 +23,8 @@ use holdfast_proto::v1::{
     EnableFeatureRequest, EnableFeatureResponse, Feature, JoinRequest, JoinResponse,
     ListEventsRequest, ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse,
     ListMembersRequest, ListMembersResponse, MemberState, PauseAutopilotRequest,
-    PauseAutopilotResponse, RemoveMemberRequest, RemoveMemberResponse,
-    membership_server::Membership,
+    PauseAutopilotResponse, PlanDepartureRequest, PlanDepartureResponse, RemoveMemberRequest,
+    RemoveMemberResponse, membership_server::Membership,
 };
 use holdfast_transport::roster_exchange::Gossip;
 use tonic::{Request, Response};
@@ -135,6 +135,27 @@ impl Membership for MembershipService {
             removed => removed.map_err(status::membership)?,
         }
         Ok(Response::new(RemoveMemberResponse {}))
+    }
+
+    async fn plan_departure(
+        &self,
+        request: Request<PlanDepartureRequest>,
+    ) -> Reply<PlanDepartureResponse> {
+        let deadline = deadline::of_step(request.metadata());
+        let asked = request.get_ref();
+        let state = if asked.is_removal {
+            MemberState::Leaving
+        } else {
+            MemberState::Draining
+        };
+        let identity = &Caller::of(request.extensions()).identity;
+        let is_root = self.access.policies.known().check_root(identity).is_ok();
+        let effects = self
+            .membership
+            .plan_departure(asked.id, is_root, state, asked.force, deadline)
+            .await
+            .map_err(status::membership)?;
+        Ok(Response::new(PlanDepartureResponse { effects }))
     }
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Reply<ListEventsResponse> {

@@ -176,6 +176,7 @@ pub const fn declared(rpc: Rpc) -> Declaration {
         Rpc::MembershipListEvents     => row(Inspector,    MONITOR, Status, LOCAL, Unary, Brief, &["holdfast/report/events"]),
         Rpc::MembershipAddMember      => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipDrainMember    => row(Root,         OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipPlanDeparture  => row(Root,         OPERATE, Status, LOCAL, Unary, Brief, &[]),
         Rpc::MembershipRemoveMember   => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipPauseAutopilot => row(Root,         OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
         Rpc::MembershipEnableFeature  => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),

@@ -25,6 +25,7 @@
 //! | `node/node/admission.rs`, `node/node/standing.rs` | Asks for a member id, as a new node or after a data loss |
 //! | `transport/joins.rs`, `transport/trust/proof.rs` | Authorizes and audits a request to join |
 //! | `controller/membership.rs`, `controller/membership/overview.rs` | Checks a request and writes the roster |
+//! | `controller/membership/departure.rs` | Drains and removals, and their dry run |
 //! | `keyspace/roster/changes.rs` | The pure rules: member states, ids, unique names and URLs |
 //! | `keyspace/roster.rs` | A node's copy of the roster |
 //! | `transport/roster_exchange.rs` | Spreads the roster between nodes, and receives join requests |
@@ -45,13 +46,14 @@
 //! - A member id is never reused. A node that has lost data never votes under its old id: it joins with a new one.
 //! - A node is not admitted in place of a member that is running, or that a keyspace needs for its quorum.
 //! - A drain or removal is refused if a keyspace has lost its quorum, or would. Without `force`, it is also refused if
-//!   a working voter has no replacement.
+//!   a working voter has no replacement, or a keyspace would survive less. The voter then stays until it is replaced.
 //! - A new replica catches up as a learner before it votes. Voters change only if both the old
 //!   and the new voters have a quorum.
 //! - An outage never lowers the number of voters. A dead voter is only exchanged for a new one.
 //! - A node deletes a replica only after a confirmed leader has said that the node is no longer in the group.
 //! - A member leaves the roster only when no group has it. A new controller completes an interrupted change.
 
+mod departure;
 mod error;
 mod overview;
 mod readiness;
@@ -69,7 +71,7 @@ use holdfast_proto::v1::{
     ClusterEvent, JoinRequest, JoinResponse, Member, MemberRole, MemberState, Roster,
 };
 
-use self::overview::{Consent, Overview};
+use self::overview::Overview;
 pub use self::{error::MembershipError, readiness::Readiness};
 use crate::{limits, placement::reports::Reports};
 use holdfast_keyspace::{
@@ -221,42 +223,6 @@ impl Membership {
         }
     }
 
-    /// Drains or removes a member, or makes it active. Without `force`, no keyspace may lose a working voter.
-    pub async fn set_state(
-        &self,
-        id: NodeId,
-        is_root: bool,
-        state: MemberState,
-        force: bool,
-        deadline: Instant,
-    ) -> Result<(), MembershipError> {
-        let action = match state {
-            MemberState::Active => "may hold replicas",
-            MemberState::Learner | MemberState::Draining => "is to be drained",
-            MemberState::Leaving | MemberState::Replaced => "is to leave",
-        };
-        loop {
-            let mut draft = self.draft(deadline).await?;
-            let member = draft.roster.member(id).ok_or(RuleError::NotFound(id))?;
-            // A caller with only the right `operate` must not cancel a removal by root, or promote a learner.
-            if !is_root && !matches!(member.state(), MemberState::Active | MemberState::Draining) {
-                return Err(MembershipError::NeedsRoot(id));
-            }
-            changes::set_state(&mut draft.roster, id, state)?;
-            if draft.roster == draft.read.0 {
-                return Ok(());
-            }
-            if state != MemberState::Active {
-                let overview = Overview::take(self).await?;
-                overview.check_can_go(id, Consent::of(force, is_root))?;
-            }
-            let text = format!("member {id} {action}: an operator asked for it");
-            if self.commit(draft, id, &text, deadline).await?.is_some() {
-                return Ok(());
-            }
-        }
-    }
-
     /// Lets a learner hold replicas, and returns when it votes wherever placement wants it.
     ///
     /// The member first copies those keyspaces. If that lasts beyond `wait_until`, the result is
@@ -306,15 +272,6 @@ impl Membership {
         }
     }
 
-    /// Returns whether a member runs and is a voter of some keyspace, as far as this node knows. Stopping such a member
-    /// can cause the loss of a quorum.
-    pub fn is_working_voter(&self, id: NodeId) -> bool {
-        let (system, contents) = (self.registry.system_keyspace(), self.registry.known());
-        let keyspaces = contents.iter().flat_map(|it| it.keyspaces.values());
-        keyspaces.chain([&system]).any(|it| it.voters.contains(&id))
-            && self.placement.observer.cluster().is_up(id)
-    }
-
     /// Changes the name, zone or URLs of a member. [`healing::relocate`] explains `stated`.
     pub async fn update(
         &self,
@@ -358,6 +315,11 @@ impl Membership {
             }
             if role != MemberRole::Full {
                 Overview::take(self).await?.check_role(id, role)?;
+            }
+            if role == MemberRole::Reader {
+                changes::update(&mut draft.roster, id, |member| {
+                    member.needs_replacement |= member.state() == MemberState::Active;
+                })?;
             }
             let text = format!("member {id} now has the role {}", role.name());
             if self.commit(draft, id, &text, deadline).await?.is_some() {

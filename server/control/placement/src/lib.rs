@@ -13,6 +13,7 @@
 //!      │       │    Memory (since when, how often, what next)    │
 //!      └───────┼─────────────────────────────────────────────────┘
 //!              ├──▶ risks      what the loss of a zone or a node would stop
+//!              ├──▶ forecast   the voters after a node has left, and what they no longer survive
 //!              ├──▶ what_if    the leader and the latency after a loss
 //!              └──▶ explain    why a keyspace is where it is, and what it waits for
 //!
@@ -26,6 +27,7 @@
 //! - **Only an operator makes a keyspace weaker.** No other move reduces the set of zones whose loss leaves a quorum or
 //!   a copy, or the number of nodes that the keyspace can lose. With two zones, the named home or else the larger zone
 //!   has the majority.
+//! - **A node that was not forced out waits for its replacement.** If that fails, the node keeps its vote.
 //! - **No zone has the only copies**, if the spec allows another zone that has a node.
 //! - **No step loses a quorum.** Voters change only while a majority of the old and a majority of the new voters are
 //!   healthy and caught up. A new replica is a learner until it has caught up.
@@ -41,6 +43,7 @@
 mod auto_home;
 mod choice;
 mod decide;
+mod departure;
 mod explain;
 mod fitness;
 mod index;
@@ -64,6 +67,7 @@ mod topology;
 mod what_if;
 
 pub use choice::{Choice, Load, Placed, choose_voters};
+pub use departure::{Forecast, forecast};
 pub use explain::{Explanation, explain, wanted_voters};
 pub use latency::Latency;
 pub use memory::{Memory, Refusal};
@@ -75,5 +79,6 @@ pub use readers::wanted_readers;
 pub use risk::{Risk, risks};
 pub use spec::{Home, PlacementSpec, Survive, Unmet};
 pub use step::{Action, Step};
+pub use survival::Loss;
 pub use topology::{Cluster, Health, KeyspaceId, Node, NodeId, RoundTrips};
 pub use what_if::{Broken, Outlook, ZoneLatency, what_if};

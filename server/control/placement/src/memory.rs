@@ -27,7 +27,7 @@ pub struct Memory {
     /// The nodes at the last planner run: id, zone, health, and whether the node was usable.
     known: Vec<(NodeId, String, State, bool)>,
     /// Four sets of members at the last planner run: `must_vote`, arbiters, healthy readers, and unhealthy readers.
-    special: [BTreeSet<NodeId>; 4],
+    special: [BTreeSet<NodeId>; 5],
     pub(crate) changes: Changes,
     /// The time of the last rate-limited leadership transfer.
     pub(crate) last_leader_move: Option<Duration>,
@@ -121,7 +121,8 @@ impl Memory {
         let readers = cluster.readers.difference(&cluster.excluded);
         let (healthy, other) = readers.partition(|id| index.state(**id) == State::Healthy);
         let (must_vote, arbiters) = (cluster.must_vote.clone(), cluster.arbiters.clone());
-        let special = [must_vote, arbiters, healthy, other];
+        let unforced = cluster.need_replacement.clone();
+        let special = [must_vote, arbiters, unforced, healthy, other];
         if self.special != special {
             self.special = special;
             self.changes.usable += 1;

@@ -3,7 +3,7 @@
 //! - Lost voters are replaced one at a time, so a keyspace copies its data to one node at a time.
 //! - A voter that is permanently down stays if no node can take its place. An outage never lowers the number of voters:
 //!   the dead node may return with data that the others lose later.
-//! - An excluded voter is removed even without a replacement, because an operator asked for it.
+//! - An excluded voter is removed even without a replacement, but only if an operator has forced that.
 //! - A keyspace with one voter gets a second voter only at an operator's request, or if the first is an arbiter. With
 //!   two voters, the loss of either stops the keyspace.
 //! - Arbiters are not left as the only voters while another node may vote, because they are not meant to lead.
@@ -11,11 +11,11 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    NodeId, Observation, Survive,
-    index::Index,
+    Cluster, NodeId, Observation, Survive,
+    index::{Index, State},
     quorum::quorum_zone,
     shape::{Shape, odd},
-    survival::is_weaker,
+    survival::{is_weaker, loss},
 };
 
 /// Returns the voters that the keyspace should have after its next change. `ideal` is the final target, or `None` if
@@ -128,6 +128,41 @@ pub(crate) fn weakens_unasked(
         return false;
     }
     is_weaker(index, next, voters)
+}
+
+/// Checks whether changing the voters to `next` would drop a node that needs a replacement and has none. If so, returns
+/// the cluster in which to plan instead: there, these voters are ordinary members.
+pub(crate) fn without_replacement(
+    next: &BTreeSet<NodeId>,
+    observation: &Observation,
+    index: &Index<'_>,
+) -> Option<Cluster> {
+    let (voters, unforced) = (&observation.voters, &index.cluster.need_replacement);
+    let drops_one = voters.difference(next).any(|node| unforced.contains(node));
+    // Fewer than three voters survive no failure, so they have nothing to lose.
+    if !drops_one || voters.len() < 3 {
+        return None;
+    }
+    let works = |node: NodeId| {
+        let state = index.state(node);
+        // A new voter gets its vote only when it is healthy and has the data, so a short outage only delays the change.
+        let is_new = !voters.contains(&node);
+        // A restart of the old voter must not make it expendable.
+        let may_return = unforced.contains(&node) && state != State::Dead;
+        state.votes() || is_new || may_return
+    };
+    let working = |nodes: &BTreeSet<NodeId>| nodes.iter().filter(|node| works(**node)).count();
+    // While a leader hands over, both the old and the new voter vote. If the new one fails then, it must be the one to go.
+    let keeps_failed_instead = working(next) < working(voters).min(next.len());
+    if !keeps_failed_instead && loss(index, voters, next, works).is_none() {
+        return None;
+    }
+    let mut cluster = index.cluster.clone();
+    for node in std::mem::take(&mut cluster.need_replacement).intersection(voters) {
+        cluster.excluded.remove(node);
+        cluster.readers.remove(node);
+    }
+    Some(cluster)
 }
 
 fn spares<'a>(

@@ -58,5 +58,52 @@ pub(crate) fn is_weaker(
         || !own.needed_for_copy.is_subset(&other.needed_for_copy)
 }
 
+/// A failure that a keyspace survives before a change of its voters, but not after it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// The keyspace survives the loss of fewer nodes.
+    #[error("the number of nodes that it can lose would fall from {before} to {after}")]
+    Nodes {
+        /// The number of voters that can fail now.
+        before: usize,
+        /// The number of voters that can fail after the change.
+        after: usize,
+    },
+    /// The loss of this zone would leave no quorum.
+    #[error("it would no longer survive the loss of zone {0}")]
+    Zone(String),
+    /// The loss of this zone would leave no copy.
+    #[error("zone {0} would have its only copies")]
+    Copies(String),
+}
+
+/// Returns what the voters `after` no longer survive. Unlike [`is_weaker`], it accepts that a new zone takes over the
+/// part of an old one, because an operator moves a cluster in that way.
+pub(crate) fn loss(
+    index: &Index<'_>,
+    before: &BTreeSet<NodeId>,
+    after: &BTreeSet<NodeId>,
+    is_up: impl Fn(NodeId) -> bool,
+) -> Option<Loss> {
+    let old = Survival::of(index, before, &is_up);
+    let new = Survival::of(index, after, &is_up);
+    if new.nodes < old.nodes {
+        return Some(Loss::Nodes {
+            before: old.nodes,
+            after: new.nodes,
+        });
+    }
+    let had_voter = |zone: &str| before.iter().any(|node| index.zone_of(*node) == zone);
+    let newly_needed = |old: &BTreeSet<&str>, new: &BTreeSet<&str>| {
+        let mut added = new.iter().filter(|zone| !old.contains(**zone));
+        let zone = added.find(|zone| had_voter(zone) || new.len() > old.len())?;
+        Some((*zone).to_owned())
+    };
+    if let Some(zone) = newly_needed(&old.needed_for_quorum, &new.needed_for_quorum) {
+        return Some(Loss::Zone(zone));
+    }
+    newly_needed(&old.needed_for_copy, &new.needed_for_copy).map(Loss::Copies)
+}
+
 #[cfg(test)]
 mod tests;

@@ -83,6 +83,9 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Members that must hold no replica. Their votes count until their replicas have moved.
     pub excluded: BTreeSet<NodeId>,
+    /// Excluded members and readers that were not forced out. Each keeps a vote until the keyspace survives as much
+    /// without it.
+    pub need_replacement: BTreeSet<NodeId>,
     /// Members that vote, but transfer the leadership to another node if they are elected.
     pub arbiters: BTreeSet<NodeId>,
     /// Members that never vote. Each has a replica of every keyspace that allows its zone.

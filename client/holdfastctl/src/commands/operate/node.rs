@@ -1,6 +1,7 @@
 //! The `node` commands: `list`, `add`, `drain`, `remove` and `replace`.
 
 mod change;
+mod departure;
 pub(super) mod member_list;
 
 use clap::{Args, Subcommand};
@@ -10,7 +11,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
-use self::member_list::Listed;
+use self::{departure::Departure, member_list::Listed};
 use super::{autopilot::pause_note, start_command::host_and_port, waiting::WaitArgs};
 use crate::{
     commands::naming::{self, some_of},
@@ -22,6 +23,7 @@ pub const EXAMPLES: &str = "\
 Every change is safe to interrupt and to repeat. Typical changes:
   holdfastctl node add http://10.0.4.5:2380 --name db4 --node-zone zone-a
   holdfastctl node drain db1
+  holdfastctl node remove db1 --dry-run
   holdfastctl node remove db1
   holdfastctl node replace db2
 
@@ -40,19 +42,17 @@ pub enum NodeCommand {
         #[command(flatten)]
         target: Target,
         /// Allow replicas on the node again; this also stops a removal
-        #[arg(long, conflicts_with = "force")]
+        #[arg(long, conflicts_with_all = ["force", "dry_run"])]
         cancel: bool,
-        /// Proceed even if a keyspace is left with fewer working voters; a quorum is never given up
-        #[arg(long)]
-        force: bool,
+        #[command(flatten)]
+        departure: Departure,
     },
     /// Move all replicas off a node, and remove it from the cluster
     Remove {
         #[command(flatten)]
         target: Target,
-        /// Proceed even if a keyspace is left with fewer working voters; a quorum is never given up
-        #[arg(long)]
-        force: bool,
+        #[command(flatten)]
+        departure: Departure,
     },
     /// Wait until a healthy node can take the place of this one, and then remove it
     ///
@@ -120,11 +120,21 @@ pub async fn run(
             cancel: true,
             ..
         } => change::cancel_drain(client, &list, &target).await?,
-        NodeCommand::Drain { target, force, .. } => {
-            change::drain(client, &list, &target, force).await?
+        NodeCommand::Drain {
+            target, departure, ..
+        } if departure.dry_run => {
+            let node = change::existing(&list, &target.node)?;
+            return departure.show(client, node, false, screen).await;
         }
-        NodeCommand::Remove { target, force } => {
-            change::remove(client, &list, &target, force).await?
+        NodeCommand::Drain {
+            target, departure, ..
+        } => change::drain(client, &list, &target, departure).await?,
+        NodeCommand::Remove { target, departure } if departure.dry_run => {
+            let node = change::existing(&list, &target.node)?;
+            return departure.show(client, node, true, screen).await;
+        }
+        NodeCommand::Remove { target, departure } => {
+            change::remove(client, &list, &target, departure).await?
         }
         NodeCommand::Replace(target) => change::replace(client, &list, &target, screen).await?,
     };

@@ -1,6 +1,7 @@
 //! The errors of membership requests.
 
 use holdfast_consensus::raft::NodeId;
+use holdfast_placement::Loss;
 
 use crate::limits;
 use holdfast_keyspace::{ChangeError, roster::changes::RuleError};
@@ -72,11 +73,32 @@ pub enum MembershipError {
         /// The number of voters after the change.
         voters: usize,
     },
-    /// The named keyspace would lose a working voter, because no spare node can replace it.
+    /// A keyspace would lose a working voter, because no spare node can replace it. The value is its name with the
+    /// settings that limit its placement.
     #[error(
-        "no node can take the place of this one in keyspace {0:?}; add a node first, or use --force"
+        "no node can take the place of this one in keyspace {0}; add a node first, or use --force"
     )]
     NoSpare(String),
+    /// A keyspace would survive less, although it has spare nodes.
+    #[error(
+        "keyspace {keyspace} needs this node: without it, {loss}; add a node in its zone first, or use --force"
+    )]
+    Weakened {
+        /// The name of the keyspace, with the settings that limit its placement.
+        keyspace: String,
+        /// What it would no longer survive.
+        loss: Loss,
+    },
+    /// A setting of a keyspace names the zone of the member, and no other node there can take its part.
+    #[error(
+        "keyspace {keyspace:?} needs this node: {why}; alter the keyspace or add a node there first, or use --force"
+    )]
+    NamedZone {
+        /// The name of the keyspace.
+        keyspace: String,
+        /// The setting, and what its zone would lack.
+        why: String,
+    },
     /// The named keyspace would be left on one node or in one zone, and the caller is only allowed to drain members.
     #[error(
         "keyspace {0:?} would be left on one node or in one zone, and only root may force that; add a node first"

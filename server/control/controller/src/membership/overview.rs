@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use holdfast_consensus::raft::NodeId;
-use holdfast_placement::{Health, Observation, Observed, wanted_readers, wanted_voters};
+use holdfast_placement::{Health, Observation, Observed, forecast, wanted_readers, wanted_voters};
 use holdfast_proto::v1::{
     Keyspace, ListMembersResponse, Member, MemberReplica, MemberRole, MemberStatus, Roster,
+    SurvivalGoal,
 };
 
 use super::{Membership, MembershipError};
@@ -210,7 +211,7 @@ impl Overview {
                 });
             }
             if consent == Consent::None && spares < going && self.is_up(node) {
-                return Err(MembershipError::NoSpare(keyspace.name.clone()));
+                return Err(MembershipError::NoSpare(with_settings(keyspace)));
             }
             let has_two_zones = |ids: &mut dyn Iterator<Item = &NodeId>| {
                 let zones = ids.filter_map(|id| Some(&cluster.nodes.get(id)?.zone));
@@ -220,6 +221,21 @@ impl Overview {
                 && !has_two_zones(&mut staying.iter().chain(&candidates));
             if consent == Consent::FewerVoters && (voters < 2 || loses_second_zone) {
                 return Err(MembershipError::LastCopy(keyspace.name.clone()));
+            }
+        }
+        if consent == Consent::None && self.is_up(node) {
+            self.check_no_loss(node)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a keyspace would survive less without `node`, for example because the spare is in another zone.
+    fn check_no_loss(&self, node: NodeId) -> Result<(), MembershipError> {
+        let mut forecasts = forecast(&self.observed, node);
+        for keyspace in &self.keyspaces {
+            if let Some(loss) = forecasts.remove(&keyspace.group_id).and_then(|it| it.loss) {
+                let keyspace = with_settings(keyspace);
+                return Err(MembershipError::Weakened { keyspace, loss });
             }
         }
         Ok(())
@@ -295,6 +311,25 @@ impl Overview {
             replicas: replicas.collect(),
         }
     }
+}
+
+/// Formats the name of a keyspace with the settings that limit its placement: `"orders" (--zones a,b --replicas 5)`.
+fn with_settings(keyspace: &Keyspace) -> String {
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    let mut flags = Vec::new();
+    if !settings.zones.is_empty() {
+        flags.push(format!("--zones {}", settings.zones.join(",")));
+    }
+    if settings.replicas > 0 {
+        flags.push(format!("--replicas {}", settings.replicas));
+    }
+    if settings.survive() == SurvivalGoal::Zone {
+        flags.push("--survive zone".to_owned());
+    }
+    if flags.is_empty() {
+        return format!("{:?}", keyspace.name);
+    }
+    format!("{:?} ({})", keyspace.name, flags.join(" "))
 }
 
 fn millis(time: std::time::Duration) -> u64 {
@@ -383,7 +418,9 @@ mod tests {
         assert!(check(settings.clone(), MemberRole::Reader).is_ok());
         settings.zones = ["a", "b", "c"].map(str::to_owned).into();
         let refused = check(settings.clone(), MemberRole::Reader);
-        assert!(matches!(refused, Err(MembershipError::NoSpare(_))));
+        assert!(
+            matches!(refused, Err(MembershipError::NoSpare(it)) if it.contains("--zones a,b,c"))
+        );
         assert!(check(settings.clone(), MemberRole::Arbiter).is_ok());
         settings.failover = vec!["c".to_owned()];
         let refused = check(settings, MemberRole::Arbiter);

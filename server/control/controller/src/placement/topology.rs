@@ -71,6 +71,10 @@ pub(crate) fn cluster(
             MemberState::Learner if config.all_vote => _ = cluster.readers.insert(member.id),
             _ => _ = cluster.excluded.insert(member.id),
         }
+        let is_replaced = member.state() == MemberState::Replaced;
+        if member.needs_replacement && !is_replaced && !cluster.may_vote(member.id) {
+            cluster.need_replacement.insert(member.id);
+        }
         if member.must_vote {
             cluster.must_vote.insert(member.id);
         }

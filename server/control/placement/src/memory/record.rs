@@ -12,7 +12,7 @@ use crate::{
     choice::{ChoiceInput, hashed_home},
     index::{Index, State},
     quorum::is_fit,
-    replacement::{all_voters, next_voters, weakens_unasked},
+    replacement::{all_voters, next_voters, weakens_unasked, without_replacement},
     wanted_readers,
 };
 
@@ -170,7 +170,8 @@ impl Record {
             && ((self.target == observation.voters && !basis.is_held) || basis.changes == changes);
         if !is_chosen {
             let chosen = self.choose(keyspace, observation, index, nodes);
-            let is_held = chosen.is_none();
+            let unforced = &index.cluster.need_replacement;
+            let is_held = chosen.is_none() || !unforced.is_disjoint(&observation.voters);
             let (target, swap) = chosen.unwrap_or_else(|| (observation.voters.clone(), None));
             self.swap = swap;
             let seats = self.seats_of(&target, &observation.spec, index);
@@ -218,8 +219,14 @@ impl Record {
         index: &Index<'_>,
         nodes: &BTreeMap<NodeId, NodeRecord>,
     ) -> Option<(BTreeSet<NodeId>, Option<Swap>)> {
+        let choose_in =
+            |cluster: Cluster| self.choose(keyspace, observation, &Index::new(&cluster), nodes);
         if index.cluster.all_vote(&observation.spec) {
-            return Some((all_voters(observation, index), None));
+            let next = all_voters(observation, index);
+            return match without_replacement(&next, observation, index) {
+                Some(cluster) => choose_in(cluster),
+                None => Some((next, None)),
+            };
         }
         let load = |node| nodes.get(&node).map_or(Load::default(), |it| it.seats);
         let ideal = |voters: &BTreeSet<NodeId>| {
@@ -252,6 +259,9 @@ impl Record {
             return Some((self.target.clone(), None));
         }
         let next = next_voters(ideal(&observation.voters), observation, index);
+        if let Some(cluster) = without_replacement(&next, observation, index) {
+            return choose_in(cluster);
+        }
         (!weakens_unasked(&next, observation, index)).then_some((next, None))
     }
 

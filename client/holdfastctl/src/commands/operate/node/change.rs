@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{
     AddArgs, Target,
+    departure::Departure,
     member_list::{self, Listed},
 };
 use crate::{
@@ -82,6 +83,19 @@ async fn until(
     }
 }
 
+/// Like [`until`], for a change that the cluster has accepted. So a failure does not mean that nothing was changed.
+async fn until_done(
+    client: &Client,
+    waiter: Waiter,
+    pending: impl Fn(&ListMembersResponse) -> Option<Pending>,
+) -> Result<ListMembersResponse, Failure> {
+    let done = until(client, waiter, pending).await;
+    done.map_err(|failure| match failure.code() {
+        Code::Unfinished => failure,
+        _ => failure.after("the cluster has recorded the change, and continues with it"),
+    })
+}
+
 fn waiter(action: &str, label: &str, wait: &WaitArgs) -> Waiter {
     Waiter::new(format!("{action} {label}"), wait.wait_timeout)
 }
@@ -93,7 +107,7 @@ fn no_such_node(list: &ListMembersResponse, text: &str) -> Failure {
     Failure::Stopped(Code::NotFound, message)
 }
 
-fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>, Failure> {
+pub fn existing<'a>(list: &'a ListMembersResponse, text: &str) -> Result<Listed<'a>, Failure> {
     member_list::find(list, text)?.ok_or_else(|| no_such_node(list, text))
 }
 
@@ -146,7 +160,7 @@ pub async fn add(
         Some(_) if args.wait.no_wait => None,
         Some(new) => member_list::joining(list, new),
     };
-    let list = until(client, waiter("adding", &label, &args.wait), pending).await?;
+    let list = until_done(client, waiter("adding", &label, &args.wait), pending).await?;
     let new = member_list::by_first_id(&list, member.first_id);
     let new = new.expect("the wait ends only with a list that has the member");
     Ok(Outcome {
@@ -159,15 +173,15 @@ pub async fn drain(
     client: &Client,
     list: &ListMembersResponse,
     target: &Target,
-    force: bool,
+    departure: Departure,
 ) -> Result<Outcome, Failure> {
     let node = existing(list, &target.node)?;
-    client.admin().drain_node(node.id(), force).await?;
+    departure.request(client, node.id(), false).await?;
     if target.wait.no_wait {
         return Ok(Outcome::new(node, "draining"));
     }
     let waiter = waiter("draining", &node.label(), &target.wait);
-    let list = until(client, waiter, |list| {
+    let list = until_done(client, waiter, |list| {
         let now = member_list::by_id(list, node.id())?;
         // Also wait until every keyspace has a leader, because the replica list of a leaderless one may be stale.
         let is_done = now.state() == "drained" && list.leaderless.is_empty();
@@ -189,7 +203,7 @@ pub async fn cancel_drain(
         return Ok(Outcome::new(node, "active"));
     }
     let waiter = waiter("returning", &node.label(), &target.wait);
-    let list = until(client, waiter, |list| {
+    let list = until_done(client, waiter, |list| {
         let now = member_list::by_id(list, node.id())?;
         if [MemberState::Draining, MemberState::Leaving].contains(&now.member.state()) {
             Some("the change is not visible yet".to_owned().into())
@@ -208,10 +222,10 @@ pub async fn remove(
     client: &Client,
     list: &ListMembersResponse,
     target: &Target,
-    force: bool,
+    departure: Departure,
 ) -> Result<Outcome, Failure> {
     match member_list::find(list, &target.node)? {
-        Some(node) => remove_member(client, node, &target.wait, force).await,
+        Some(node) => remove_member(client, node, &target.wait, departure).await,
         None => already_removed(client, list, &target.node).await,
     }
 }
@@ -220,13 +234,13 @@ async fn remove_member(
     client: &Client,
     node: Listed<'_>,
     wait: &WaitArgs,
-    force: bool,
+    departure: Departure,
 ) -> Result<Outcome, Failure> {
-    client.admin().remove_node(node.id(), force).await?;
+    departure.request(client, node.id(), true).await?;
     if wait.no_wait {
         return Ok(Outcome::new(node, "leaving"));
     }
-    until(client, waiter("removing", &node.label(), wait), |list| {
+    until_done(client, waiter("removing", &node.label(), wait), |list| {
         member_list::by_id(list, node.id()).map(|now| member_list::moving_off(list, now))
     })
     .await?;
@@ -310,5 +324,5 @@ pub async fn replace(
         let waiter = waiter.on_timeout(Code::Failed, advice);
         until(client, waiter, |list| lacks_spare(list).map(Pending::from)).await?;
     }
-    remove_member(client, old, &target.wait, false).await
+    remove_member(client, old, &target.wait, Departure::default()).await
 }
