@@ -1,6 +1,7 @@
 //! The `keyspace` commands: `create`, `list`, `describe`, `alter` and `drop`.
 
 mod auto_compaction;
+mod create;
 mod objectives;
 mod settings;
 mod stale_rights;
@@ -23,7 +24,7 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub enum KeyspaceCommand {
-    /// Create keyspaces
+    /// Create keyspaces; if one of the names is taken or not valid, none is created
     Create {
         /// Names of 1 to 63 characters (a-z, 0-9 and -) that do not start or end with -
         #[arg(required = true)]
@@ -81,8 +82,13 @@ fn home(settings: &KeyspaceSettings) -> &str {
     }
 }
 
-fn survive(settings: &KeyspaceSettings) -> &'static str {
-    match settings.survive() {
+/// Names the goal that the settings state, or else the one that the cluster has derived from its zones.
+fn survive(settings: &KeyspaceSettings, placed: Option<&PlacedKeyspace>) -> &'static str {
+    let goal = match (settings.survive(), placed) {
+        (SurvivalGoal::Unspecified, Some(placed)) => placed.goal(),
+        (stated, _) => stated,
+    };
+    match goal {
         SurvivalGoal::Unspecified => "as it can",
         SurvivalGoal::Node => "node",
         SurvivalGoal::Zone => "zone",
@@ -109,14 +115,15 @@ fn numbers(numbers: &[u64]) -> String {
 
 fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
     let settings = keyspace.settings.clone().unwrap_or_default();
-    let mut json = json!({
+    json!({
         "name": keyspace.name,
         "group_id": keyspace.group_id,
         "home": home(&settings),
         "found_home": keyspace.found_home,
         "failover": settings.failover,
         "zones": settings.zones,
-        "survive": survive(&settings),
+        "survive": survive(&settings, placed),
+        "is_survive_chosen": settings.survive() != SurvivalGoal::Unspecified,
         "stale_rights": stale_rights::word(&settings),
         "replicas": settings.replicas,
         "owner": settings.owner,
@@ -132,7 +139,12 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "create_revision": keyspace.create_revision,
         "mod_revision": keyspace.mod_revision,
         "kept_from": keyspace.is_kept().then_some(&keyspace.kept_from),
-    });
+    })
+}
+
+/// Like [`json()`], with the leader, the lags and the risks.
+fn placed_json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
+    let mut json = json(keyspace, placed);
     if let Some(placed) = placed {
         json["leader"] = json!(placed.leader);
         json["lags"] = naming::lags(&placed.lags);
@@ -145,7 +157,7 @@ const HEAD: [&str; 8] = [
     "keyspace", "group", "home", "failover", "survives", "voters", "owner", "limits",
 ];
 
-fn row(keyspace: &Keyspace) -> [String; 8] {
+fn row(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> [String; 8] {
     let settings = keyspace.settings.clone().unwrap_or_default();
     let home = match keyspace.found_home.as_str() {
         "" => home(&settings).to_owned(),
@@ -156,7 +168,7 @@ fn row(keyspace: &Keyspace) -> [String; 8] {
         keyspace.group_id.to_string(),
         home,
         settings.failover.join(","),
-        survive(&settings).to_owned(),
+        survive(&settings, placed).to_owned(),
         match &keyspace.readers[..] {
             [] => numbers(&keyspace.voters),
             readers => format!(
@@ -175,12 +187,15 @@ fn row(keyspace: &Keyspace) -> [String; 8] {
 }
 
 /// Prints keyspaces with their settings.
-fn show(keyspaces: &[Keyspace], screen: &mut Screen) -> Result<(), Failure> {
+async fn show(client: &Client, keyspaces: &[Keyspace], screen: &mut Screen) -> Result<(), Failure> {
+    let placed = placed(client).await;
+    let all = keyspaces.iter().map(|it| (it, placed.get(&it.name)));
     match screen.format {
-        Format::Json => screen.json(&keyspaces.iter().map(|k| json(k, None)).collect())?,
-        Format::Table | Format::Plain => screen.rows(&HEAD, keyspaces.iter().map(row))?,
+        Format::Json => screen.json(&all.map(|(it, placed)| json(it, placed)).collect()),
+        Format::Table | Format::Plain => {
+            screen.rows(&HEAD, all.map(|(it, placed)| row(it, placed)))
+        }
     }
-    Ok(())
 }
 
 /// Prints one keyspace, and the state of its replica on the node that answered.
@@ -191,7 +206,7 @@ fn describe(
     screen: &mut Screen,
 ) -> Result<(), Failure> {
     if screen.format == Format::Json {
-        let mut json = json(keyspace, placed.get(&keyspace.name));
+        let mut json = placed_json(keyspace, placed.get(&keyspace.name));
         json["replica"] = replica.map_or(Value::Null, |replica| {
             json!({
                 "node_id": replica.node_id,
@@ -230,7 +245,9 @@ fn show_placed(
     screen: &mut Screen,
 ) -> Result<(), Failure> {
     if screen.format == Format::Json {
-        let keyspaces = keyspaces.iter().map(|k| json(k, placed.get(&k.name)));
+        let keyspaces = keyspaces
+            .iter()
+            .map(|k| placed_json(k, placed.get(&k.name)));
         return screen.json(&keyspaces.collect());
     }
     let head = [&HEAD[..], &["leader", "at risk"]].concat();
@@ -241,7 +258,7 @@ fn show_placed(
             leader => id(leader),
         });
         let risks = placed.map_or_else(|| "not known".to_owned(), |placed| placed.risks.join("; "));
-        [&row(keyspace)[..], &[leader, risks]].concat()
+        [&row(keyspace, placed)[..], &[leader, risks]].concat()
     });
     screen.rows(&head, rows)
 }
@@ -272,41 +289,13 @@ pub async fn run(
         KeyspaceCommand::Create { names, settings } => {
             let (settings, _) = settings.given()?;
             let mut created = Vec::new();
-            for name in &names {
-                let answer = match client.admin().create_keyspace(name, settings.clone()).await {
-                    Ok(answer) => answer,
-                    Err(error) => {
-                        // Print the keyspaces that were created before the failure.
-                        if !created.is_empty() {
-                            show(&created, screen)?;
-                        }
-                        return Err(error.into());
-                    }
-                };
-                if !answer.serves {
-                    eprintln!(
-                        "holdfastctl: keyspace {name} is registered but does not serve requests yet"
-                    );
-                }
-                let taken = answer.keyspace.as_ref().and_then(|k| k.settings.as_ref());
-                if taken.is_some_and(|taken| taken.zones != settings.zones) {
-                    eprintln!(
-                        "holdfastctl: the node is too old for --zones, so any zone may hold {name}; alter it after the upgrade"
-                    );
-                }
-                if taken.and_then(|taken| taken.auto_compaction) != settings.auto_compaction {
-                    eprintln!(
-                        "holdfastctl: the node is too old for --auto-compaction; alter {name} after the upgrade"
-                    );
-                }
-                let note = answer
-                    .keyspace
-                    .as_ref()
-                    .and_then(|it| stale_rights::note(&settings, it));
-                note.into_iter().for_each(warn);
-                created.extend(answer.keyspace);
+            let result = create::all(client, &names, &settings, &mut created).await;
+            let mut shown = Ok(());
+            if !created.is_empty() {
+                shown = show(client, &created, screen).await;
             }
-            show(&created, screen)?;
+            // A closed output must not hide a failure.
+            result.and(shown)?;
         }
         KeyspaceCommand::List { at_risk } => {
             let (keyspaces, placed) = tokio::join!(client.admin().keyspaces(), placed(client));
@@ -341,7 +330,7 @@ pub async fn run(
             if settings.stale_rights() == StaleRights::Refuse {
                 revocations::report(client).await;
             }
-            show(&[altered], screen)?;
+            show(client, &[altered], screen).await?;
         }
         KeyspaceCommand::Drop {
             name,
@@ -350,10 +339,11 @@ pub async fn run(
         } => {
             let not_heard_by = client.admin().drop_keyspace(&name, &confirm, force).await?;
             if !not_heard_by.is_empty() {
-                eprintln!(
-                    "holdfastctl: nodes {not_heard_by:?} have not seen the drop yet, and may serve {name} until they do; \
-                     writes that they accept are lost, and the name cannot be reused until then"
+                let text = format!(
+                    "{name} is dropped, but nodes {not_heard_by:?} have not seen that yet, and may serve it until they \
+                     do; writes that they accept are lost, and the name cannot be reused until then"
                 );
+                return Err(Failure::Stopped(Code::Unfinished, text));
             }
             match screen.format {
                 Format::Json => screen.json(&json!({ "dropped": name }))?,

@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, time::Duration};
 use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
 use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive, Unmet};
 use holdfast_proto::{
-    v1::{Keyspace, KeyspaceSettings, Member, Roster, StaleRights, SurvivalGoal},
+    v1::{Keyspace, KeyspaceSettings, Member, MemberState, Roster, StaleRights, SurvivalGoal},
     zones::ZONES_FOR_SURVIVAL,
 };
 
 use super::roster::features::KEYSPACE_ZONES;
 use crate::{
+    DEFAULT, SYSTEM,
     error::ChangeError,
     limits::{
         KEYSPACE_FAILOVER_ZONES_MAX as FAILOVER_ZONES_MAX,
@@ -116,6 +117,7 @@ pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> Placeme
             SurvivalGoal::Unspecified => possible_goal(&settings.zones, cluster),
         },
         is_goal_stated: settings.survive() != SurvivalGoal::Unspecified,
+        is_compact: name != DEFAULT && name != SYSTEM,
         replicas: usize::try_from(settings.replicas).ok().filter(|n| *n > 0),
     }
 }
@@ -191,30 +193,52 @@ pub fn check_feature(settings: &KeyspaceSettings, roster: &Roster) -> Result<(),
     )))
 }
 
-/// Returns the record for a new keyspace, with its initial voters.
+/// Returns the cluster as it is after its drains are cancelled. A drain is temporary, so it must not decide settings.
+fn undrained(cluster: &Cluster, contents: &Contents) -> Cluster {
+    let mut cluster = cluster.clone();
+    let members = contents
+        .recorded_roster()
+        .into_iter()
+        .flat_map(Roster::nodes);
+    for member in members.filter(|it| it.state() == MemberState::Draining) {
+        cluster.excluded.remove(&member.id);
+    }
+    cluster
+}
+
+/// Returns the record for a new keyspace, with its initial voters. It stores no survival goal that `settings` do not
+/// state, so that the goal follows the zones of the cluster.
 pub fn place(
     name: &str,
     settings: &KeyspaceSettings,
     cluster: &Cluster,
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
-    // The survival goal is stored as a setting below, so treat it as explicit.
-    let spec = PlacementSpec {
-        is_goal_stated: true,
-        ..of(name, settings, cluster)
-    };
-    let mut settings = settings.clone();
+    let spec = of(name, settings, cluster);
     let id = contents.next_group();
-    let choice =
-        holdfast_placement::choose_voters(id, &spec, None, cluster, &load(contents, cluster));
+    let load = load(contents, cluster);
+    let choose = |spec: &PlacementSpec, cluster: &Cluster| {
+        holdfast_placement::choose_voters(id, spec, None, cluster, &load)
+    };
+    let mut choice = choose(&spec, cluster);
+    let is_held_by_drain = choice.is_err() && choose(&spec, &undrained(cluster, contents)).is_ok();
+    if is_held_by_drain && !spec.is_goal_stated {
+        // The planner moves the voters to the better goal when the drain is cancelled.
+        let meanwhile = PlacementSpec {
+            survive: Survive::Node,
+            ..spec.clone()
+        };
+        choice = choose(&meanwhile, cluster);
+    }
     let (voters, home) = match choice {
-        Ok(choice) => {
-            settings.survive = goal(spec.survive).into();
-            (Vec::from_iter(choice.nodes()), choice.home)
+        Ok(choice) => (Vec::from_iter(choice.nodes()), choice.home),
+        Err(unmet) if is_held_by_drain && (spec.is_goal_stated || spec.replicas.is_some()) => {
+            return Err(ChangeError::Refused(format!(
+                "{unmet}. Drained nodes do not count; `holdfastctl node drain --cancel` brings one back"
+            )));
         }
-        // The survival goal stays unset, so that the keyspace gets the best possible one after the cluster has grown.
         Err(unmet) => {
-            let voters = voters_of_small_cluster(&unmet, &settings, cluster, contents)?;
+            let voters = voters_of_small_cluster(&unmet, settings, cluster, contents)?;
             let home = cluster.nodes[&voters[0]].zone.clone();
             (voters, home)
         }
@@ -226,7 +250,7 @@ pub fn place(
             Home::Auto | Home::Found(_) => home,
             Home::Zone(_) => String::new(),
         },
-        settings: Some(settings),
+        settings: Some(settings.clone()),
         founders: voters.clone(),
         voters,
         ..Keyspace::default()
@@ -306,11 +330,29 @@ pub fn check_altered(
     let settings = keyspace.settings.clone().unwrap_or_default();
     let spec = of(&keyspace.name, &settings, cluster);
     let load = load(contents, cluster);
-    let choice = holdfast_placement::choose_voters(keyspace.group_id, &spec, None, cluster, &load);
-    match choice {
-        Ok(_) => Ok(()),
-        Err(unmet) => voters_of_small_cluster(&unmet, &settings, cluster, contents).map(drop),
+    let choose = |spec: &PlacementSpec, cluster: &Cluster| {
+        holdfast_placement::choose_voters(keyspace.group_id, spec, None, cluster, &load)
+    };
+    let stored = contents.keyspaces.get(&keyspace.name);
+    let before = stored.and_then(|it| it.settings.as_ref());
+    let before = before.map(|settings| of(&keyspace.name, settings, cluster));
+    // If a drain already keeps the keyspace from its placement, the new settings are not to blame for that.
+    let was_unmet = before
+        .as_ref()
+        .is_some_and(|it| choose(it, cluster).is_err());
+    let undrained = undrained(cluster, contents);
+    let cluster = if was_unmet { &undrained } else { cluster };
+    if let Err(unmet) = choose(&spec, cluster) {
+        voters_of_small_cluster(&unmet, &settings, cluster, contents)?;
     }
+    let survived_zone = before.is_some_and(|it| it.survive == Survive::Zone);
+    if survived_zone && spec.survive == Survive::Node && !spec.is_goal_stated {
+        return Err(ChangeError::Refused(format!(
+            "in fewer than {ZONES_FOR_SURVIVAL} zones, the keyspace would no longer survive the loss of a zone; name \
+             more in --zones, or accept this with --survive node"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the best survival goal that these voters meet while all are healthy.

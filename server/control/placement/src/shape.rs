@@ -108,7 +108,9 @@ impl<'a> Shape<'a> {
         }
 
         let present = odd(self.voters.len().min(nodes)).max(3);
-        let best = best_up_to(present.max(5)).unwrap_or(present);
+        let may_grow = spec.survive == Survive::Zone || !spec.is_compact;
+        let most = if may_grow { present.max(5) } else { present };
+        let best = best_up_to(most).unwrap_or(present);
         // The number of voters may shrink to keep the survival goal when members leave, or to fit a named home. It
         // never shrinks to reach a goal that no operator has stated.
         let may_shrink = match (spec.survive, &spec.home) {

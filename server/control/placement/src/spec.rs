@@ -53,6 +53,9 @@ pub struct PlacementSpec {
     pub survive: Survive,
     /// Whether the settings name the survival goal. Otherwise `survive` is only the best goal that the zones allow.
     pub is_goal_stated: bool,
+    /// Whether three voters are enough for the goal `node`, even if that goal is not stated. Otherwise the keyspace gets
+    /// as many voters as are useful, as the keyspaces that every cluster has do.
+    pub is_compact: bool,
     /// The number of voters: odd, and at least 3. With `None`, it follows from the goal and the nodes.
     pub replicas: Option<usize>,
 }

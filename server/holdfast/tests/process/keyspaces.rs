@@ -110,11 +110,11 @@ fn settings_are_altered_one_by_one_also_those_of_default() {
             }
         }
         let (orders, _) = client.describe_keyspace("orders").await.unwrap();
-        assert_eq!(
-            orders.settings.unwrap().survive(),
-            SurvivalGoal::Zone,
-            "three zones"
-        );
+        let stored = orders.settings.unwrap().survive();
+        assert_eq!(stored, SurvivalGoal::Unspecified, "no goal was chosen");
+        let placed = client.placement_overview().await.unwrap().keyspaces;
+        let placed = placed.iter().find(|it| it.name == "orders").unwrap();
+        assert_eq!(placed.goal(), SurvivalGoal::Zone, "three zones");
         let refused = client.alter_keyspace("orders", home, &["colour"]).await;
         assert_error(refused, "colour");
     });

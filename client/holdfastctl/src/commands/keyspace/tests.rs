@@ -55,7 +55,7 @@ fn a_row_says_auto_for_a_home_that_was_not_named() {
         ..Default::default()
     };
     assert_eq!(
-        row(&keyspace).join("|"),
+        row(&keyspace, None).join("|"),
         "orders|3|auto|b,c|zone|1,2,3||1.0 GiB, 500/s"
     );
     assert_eq!(json(&keyspace, None)["home"], "auto");
@@ -63,7 +63,7 @@ fn a_row_says_auto_for_a_home_that_was_not_named() {
         found_home: "b".into(),
         ..keyspace
     };
-    assert_eq!(row(&found)[2], "auto: b");
+    assert_eq!(row(&found, None)[2], "auto: b");
     assert_eq!(json(&found, None)["found_home"], "b");
 }
 

@@ -137,6 +137,16 @@ fn has_survival_goal(keyspace: &Keyspace, cluster: &Cluster) -> bool {
     states_goal(keyspace) || voting.count() >= 3
 }
 
+/// Returns the goal that a keyspace has chosen, or that follows from the zones. `system` and `default` have none by
+/// default: they survive as much as they can.
+fn goal_in_force(keyspace: &Keyspace, seen: &Observation, cluster: &Cluster) -> SurvivalGoal {
+    if states_goal(keyspace) || (seen.spec.is_compact && has_survival_goal(keyspace, cluster)) {
+        placement_spec::goal(seen.spec.survive)
+    } else {
+        SurvivalGoal::Unspecified
+    }
+}
+
 fn states_goal(keyspace: &Keyspace) -> bool {
     let settings = keyspace.settings.as_ref();
     settings.is_some_and(|it| it.survive() != SurvivalGoal::Unspecified)
@@ -179,7 +189,11 @@ impl Reports {
         let mut risks = state.risks();
         let keyspaces = state.keyspaces.iter().map(|keyspace| {
             let risks = risks.remove(&keyspace.group_id).unwrap_or_default();
-            placed(keyspace, state.seen(keyspace), risks)
+            let seen = state.seen(keyspace);
+            PlacedKeyspace {
+                goal: goal_in_force(keyspace, seen, &state.observed.cluster).into(),
+                ..placed(keyspace, seen, risks)
+            }
         });
         Ok(OverviewResponse {
             node_id: self.node,
@@ -271,12 +285,12 @@ impl Reports {
 }
 
 /// Fills in the parts of a keyspace's spec that its settings leave open. An automatic home becomes the recorded home.
-/// An unspecified survival goal becomes the best goal that the voters meet.
+/// For `system` and `default`, an unspecified survival goal becomes the best goal that the voters meet.
 fn complete_spec(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
     if seen.spec.home == Home::Auto && cluster.can_lead(&keyspace.found_home) {
         seen.spec.home = Home::Found(keyspace.found_home.clone());
     }
-    if !states_goal(keyspace) {
+    if !states_goal(keyspace) && !seen.spec.is_compact {
         let voters: Vec<NodeId> = seen.voters.iter().copied().collect();
         seen.spec.survive = placement_spec::goal_of_voters(&voters, cluster);
     }
@@ -345,6 +359,7 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         lags: lags.collect(),
         copies: copies.collect(),
         risks,
+        ..PlacedKeyspace::default()
     }
 }
 

@@ -49,15 +49,17 @@ fn settings_that_no_cluster_could_meet_are_refused_with_field_and_value() {
 }
 
 #[test]
-fn a_goal_that_was_not_stated_is_the_best_one_possible() {
+fn a_goal_that_was_not_stated_is_not_stored_and_follows_the_zones() {
     let three = cluster(&["a", "b", "c"]);
     let contents = Contents::default();
     let placed = place("orders", &KeyspaceSettings::default(), &three, &contents).unwrap();
     assert_eq!(placed.voters, [1, 2, 3]);
-    assert_eq!(placed.settings.unwrap().survive(), SurvivalGoal::Zone);
+    assert_eq!(placed.settings, Some(KeyspaceSettings::default()));
     let two = cluster(&["a", "b", "b"]);
     let placed = place("orders", &KeyspaceSettings::default(), &two, &contents).unwrap();
-    assert_eq!(placed.settings.unwrap().survive(), SurvivalGoal::Node);
+    let stored = placed.settings.unwrap();
+    assert_eq!(of("orders", &stored, &two).survive, Survive::Node);
+    assert_eq!(of("orders", &stored, &three).survive, Survive::Zone);
     let zone = KeyspaceSettings {
         survive: SurvivalGoal::Zone.into(),
         ..Default::default()
@@ -211,4 +213,89 @@ fn zones_need_their_feature_but_no_record_of_the_roster() {
     let four = cluster(&["a", "b", "c", "d"]);
     let placed = place("orders", &settings, &four, &Contents::default()).unwrap();
     assert_eq!(placed.voters, [1, 2, 3]);
+}
+
+/// Alters the keyspace `orders` from the settings `before` to `after`. The node `drained` is being drained.
+fn alter_with_drain(
+    zones: &[&str],
+    drained: Option<NodeId>,
+    before: &KeyspaceSettings,
+    after: &KeyspaceSettings,
+) -> Result<(), String> {
+    let (cluster, mut contents) = with_drain(zones, drained);
+    let keyspace = |settings: &KeyspaceSettings| Keyspace {
+        name: "orders".into(),
+        settings: Some(settings.clone()),
+        ..Default::default()
+    };
+    contents.keyspaces.insert("orders".into(), keyspace(before));
+    let fields = PLACING.map(str::to_owned);
+    check_altered(&keyspace(after), &fields, &cluster, &contents).map_err(|why| why.to_string())
+}
+
+fn with_drain(zones: &[&str], drained: Option<NodeId>) -> (Cluster, Contents) {
+    let mut cluster = cluster(zones);
+    cluster.excluded.extend(drained);
+    let members = drained.map(|id| Member {
+        id,
+        client_url: "http://host:2379".into(),
+        state: MemberState::Draining.into(),
+        ..Default::default()
+    });
+    let roster = Roster {
+        members: Vec::from_iter(members),
+        ..Default::default()
+    };
+    let contents = Contents {
+        roster: Some((roster, 1)),
+        ..Default::default()
+    };
+    (cluster, contents)
+}
+
+#[test]
+fn a_drained_zone_freezes_no_setting() {
+    let zones = ["a", "b", "c", "a", "b"];
+    for survive in [SurvivalGoal::Unspecified, SurvivalGoal::Zone] {
+        let before = KeyspaceSettings {
+            survive: survive.into(),
+            failover: vec!["c".into()],
+            replicas: 5,
+            ..Default::default()
+        };
+        let alter = |change: fn(&mut KeyspaceSettings)| {
+            let mut after = before.clone();
+            change(&mut after);
+            alter_with_drain(&zones, Some(3), &before, &after)
+        };
+        assert_eq!(alter(|it| it.failover = vec!["b".into()]), Ok(()));
+        assert_eq!(alter(|it| it.home = "b".into()), Ok(()));
+        assert_eq!(alter(|it| it.replicas = 3), Ok(()));
+        assert!(alter(|it| it.replicas = 7).is_err());
+    }
+
+    let (cluster, contents) = with_drain(&zones, Some(3));
+    let mut settings = KeyspaceSettings::default();
+    let placed = place("new", &settings, &cluster, &contents).unwrap();
+    assert!(placed.voters.len() == 3 && !placed.voters.contains(&3));
+    settings.set_survive(SurvivalGoal::Zone);
+    let refused = place("new", &settings, &cluster, &contents).unwrap_err();
+    assert!(refused.to_string().contains("drain --cancel"), "{refused}");
+}
+
+#[test]
+fn fewer_zones_lower_no_goal_unasked() {
+    let (zones, open) = (["a", "b", "c", "d", "a"], KeyspaceSettings::default());
+    let mut narrow = KeyspaceSettings {
+        zones: vec!["a".into(), "b".into()],
+        ..Default::default()
+    };
+    let refused = alter_with_drain(&zones, None, &open, &narrow).unwrap_err();
+    assert!(refused.contains("--survive node"), "{refused}");
+    narrow.zones.push("c".into());
+    assert_eq!(alter_with_drain(&zones, None, &open, &narrow), Ok(()));
+    assert!(alter_with_drain(&zones, Some(3), &open, &narrow).is_err());
+    narrow.zones.pop();
+    narrow.set_survive(SurvivalGoal::Node);
+    assert_eq!(alter_with_drain(&zones, None, &open, &narrow), Ok(()));
 }

@@ -110,6 +110,21 @@ fn only_a_stated_goal_trades_voters_for_a_zone() {
 }
 
 #[test]
+fn a_created_keyspace_without_a_goal_survives_a_zone_once_there_are_three() {
+    for nodes in ["a: 1 2, b: 3", "a: 1 2 4 5, b: 3", "a: 1 2 4, b: 3 5"] {
+        for home in [Home::Auto, Home::Zone("a".into())] {
+            let mut world = world(nodes, home, &[1, 2, 3]);
+            world.seen(7).spec.is_compact = true;
+            assert_eq!(settled(&mut world), "aab", "{nodes}");
+            join(&mut world, "c");
+            world.seen(7).spec.survive = Survive::Zone;
+            let zones = settled(&mut world);
+            assert!(["abc", "aabbc"].contains(&&*zones), "{nodes}: {zones}");
+        }
+    }
+}
+
+#[test]
 fn a_far_voter_stays_while_an_outage_makes_it_count() {
     let mut world = world("a: 1 2, b: 3 4, c: 5, d: 6", Home::Auto, &[1, 2, 3, 5, 6]);
     set_round_trips(&mut world.observed.cluster, "a b 20, a c 20, a d 200");

@@ -45,8 +45,8 @@ mod slow {
         run(async |rng| {
             let old = Cluster::start_of(rng, 4, |_| {}).await;
             for line in [
-                "keyspace create near --zones zone-a,zone-b,zone-c --home zone-a",
-                "keyspace create wide --zones zone-a,zone-b,zone-c,zone-d --home zone-d --owner shop",
+                "keyspace create near --zones zone-a,zone-b,zone-c --home zone-a --survive zone",
+                "keyspace create wide --zones zone-a,zone-b,zone-c,zone-d --home zone-d --survive zone --owner shop",
                 "keyspace alter default --owner shop",
                 "snapshot save --all all",
             ] {
