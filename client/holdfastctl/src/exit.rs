@@ -23,7 +23,7 @@ Exit codes:
   7      the wait timed out; the cluster continues with the change
   8      only a part was done; the output names it
   128+N  bench, lock, elect, rolling-restart: stopped by signal N
-If a command that you gave fails, its exit code is passed on.";
+If a command that you gave fails, its exit code is passed on, unless 8 applies.";
 
 /// Prints a line to standard error. Unlike `eprintln!`, it does not panic when the terminal has closed.
 pub fn warn(message: impl fmt::Display) {

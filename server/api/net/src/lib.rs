@@ -1,5 +1,6 @@
 //! Code that the client port, the peer port and the proxy share: listening, TLS, the connection limit and shutdown.
 
+pub mod addresses;
 pub mod authority_fixup;
 pub mod http2;
 pub mod limits;

@@ -47,3 +47,9 @@ pub const STREAMS_CANCELLED_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
 /// The size of a request's metadata on the wire. It exceeds the API's own limit, so that oversized metadata normally
 /// gets a gRPC status. At the bound: the stream or the connection is closed.
 pub const METADATA_WIRE_BYTES_MAX: u32 = 1024 * 1024;
+/// How long a client address counts as used after its last new connection, even if none is open. At the bound: a
+/// rolling restart lets a node give up that address.
+pub const ADDRESS_USED_FOR: Duration = Duration::from_secs(300);
+/// Client addresses whose use is recorded. A listener on `0.0.0.0` can be reached at many. At the bound: further ones
+/// are not recorded.
+pub const USED_ADDRESSES_MAX: usize = 64;

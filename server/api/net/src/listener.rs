@@ -53,7 +53,7 @@ use tonic::transport::server::Connected;
 
 pub use self::handshake::Handshake;
 use super::{tls::PortTls, unix::UnixSocket};
-use crate::limits;
+use crate::{addresses::InUse, limits};
 
 mod handshake;
 mod opening;
@@ -268,6 +268,7 @@ impl ConnectionLimiter {
             }),
             admission: admission.clone(),
             held: Held(admission),
+            in_use: None,
         })
     }
 }
@@ -339,9 +340,35 @@ pub struct Connection<S> {
     unverified: Option<Unverified>,
     admission: Admission,
     held: Held,
+    in_use: Option<InUse>,
+}
+
+impl<S> Connection<S> {
+    /// Keeps the local address in use until this connection is closed.
+    pub fn keep(&mut self, in_use: Option<InUse>) {
+        self.in_use = in_use;
+    }
+}
+
+impl Connection<UnixStream> {
+    /// Returns the socket at which the client has connected, as `unix://PATH`.
+    pub fn local_address(&self) -> Option<String> {
+        let address = self.socket.local_addr().ok()?;
+        Some(format!("unix://{}", address.as_pathname()?.display()))
+    }
 }
 
 impl Opened {
+    /// Returns the address and port at which the client has connected.
+    pub fn local_address(&self) -> Option<String> {
+        let address = match self.socket.get_ref() {
+            Either::Left(plain) => plain.local_addr(),
+            Either::Right(secure) => secure.get_ref().0.local_addr(),
+        };
+        let address = address.ok()?;
+        Some(SocketAddr::new(address.ip().to_canonical(), address.port()).to_string())
+    }
+
     /// Returns the remote address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         match self.socket.get_ref() {
@@ -364,6 +391,7 @@ impl Connection<()> {
             unverified: self.unverified,
             admission: self.admission,
             held: self.held,
+            in_use: self.in_use,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! A node's counters that are updated when an event happens. A request costs a few atomic additions.
 
 use holdfast_detector::{Report, State};
+use holdfast_net::addresses::UsedAddresses;
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntGauge, Registry, core::Collector,
     exponential_buckets,
@@ -22,6 +23,7 @@ pub struct Traffic {
 pub struct Metrics {
     pub registry: Registry,
     pub traffic: Traffic,
+    pub used_addresses: UsedAddresses,
     pub proposals_failed: IntCounter,
     pub leader_changes: IntCounter,
     pub health_successes: IntCounter,
@@ -70,6 +72,7 @@ impl Default for Metrics {
                     "Bytes sent on the client port.",
                 ),
             },
+            used_addresses: UsedAddresses::default(),
             proposals_failed: counter(
                 "etcd_server_proposals_failed_total",
                 "Writes that were refused before consensus or got no answer from it.",

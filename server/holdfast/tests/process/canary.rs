@@ -131,6 +131,26 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_closed_client_address_stops_at_the_first_node() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let second = holdfast_testing::ports::free_address();
+            let node = cluster.node_mut(1);
+            node.stop().await;
+            node.configure(|config| config.node.extra_client_addrs = vec![second]);
+            cluster.start_and_wait(1).await;
+            let _client = TcpStream::connect(second).await.unwrap();
+            let change = |node: &mut Node| {
+                node.configure(|config| config.node.extra_client_addrs.clear());
+                node.start();
+            };
+            let text = stopped_roll(&mut cluster, "--canary-time 2s", change, |_| {}).await;
+            assert!(text.contains(&format!("address {second}: bad")), "{text}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn clients_that_reject_the_certificate_stop_the_restart() {
         run(async |rng| {
             let mut cluster = secure_cluster(rng).await;

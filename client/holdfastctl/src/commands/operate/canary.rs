@@ -6,10 +6,12 @@
 //!
 //! It writes no key. A node whose data differs never gets to lead.
 
+mod addresses;
 mod calls;
 mod comparison;
 mod health;
 mod leading;
+mod rates;
 mod verdict;
 
 use std::{
@@ -28,6 +30,7 @@ use tokio::time::{sleep, sleep_until};
 pub use self::verdict::{Finding, Verdict, has_served_clients, worst};
 use self::{
     calls::Calls,
+    rates::{Rates, Totals},
     verdict::{Clients, Evidence, Leading, Process},
 };
 use super::{
@@ -62,6 +65,10 @@ pub struct Canary<'a> {
 #[derive(Default)]
 pub struct Before {
     calls: Calls,
+    /// The addresses at which the node had clients.
+    addresses: Vec<String>,
+    /// The load just before the restart, if it was steady.
+    rates: Option<[Rates; 2]>,
     findings: Vec<v1::Finding>,
     /// The checks that the canary failed in an earlier rolling restart.
     failed_checks: Vec<String>,
@@ -78,14 +85,38 @@ impl Before {
         if !failed_checks.is_empty() {
             return Self {
                 failed_checks: failed_checks.to_vec(),
+                addresses: addresses::lost_earlier(failed_checks),
                 ..Self::default()
             };
         }
-        let (calls, findings) = tokio::join!(calls_of(dialer, node), findings::fetch(client));
+        let (metrics, findings) = tokio::join!(metrics_of(dialer, node), findings::fetch(client));
         Self {
-            calls: calls.unwrap_or_default(),
+            calls: metrics.as_ref().map(Calls::of).unwrap_or_default(),
+            addresses: metrics.as_ref().map(addresses::used).unwrap_or_default(),
             findings,
-            failed_checks: Vec::new(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the node's present load, which takes some seconds.
+    pub async fn measure_load(&mut self, client: &Client, dialer: &Dialer, node: &Node) {
+        if self.failed_checks.is_empty() {
+            self.rates = rates::steady(client, dialer, node).await;
+        }
+    }
+
+    /// Returns a bad finding for each address that the clients of the restarted node have lost.
+    pub async fn lost_addresses(&self, dialer: &Dialer, node: &Node) -> Vec<Finding> {
+        if self.addresses.is_empty() {
+            return Vec::new();
+        }
+        match metrics_of(dialer, node).await {
+            Ok(metrics) => addresses::judge(&self.addresses, &metrics),
+            Err(evidence) => vec![Finding {
+                check: "addresses".to_owned(),
+                verdict: Verdict::Unknown,
+                evidence,
+            }],
         }
     }
 }
@@ -105,8 +136,14 @@ impl Canary<'_> {
     pub async fn judge(&self, before: Before) -> Vec<Finding> {
         let (half, own_calls) = (self.time / 2, || calls_of(self.dialer, self.node));
         self.say(&format!("watching its clients for {}", whole_time(half)));
-        let (first, elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere_in(half));
-        let middle = own_calls().await;
+        let has_rates = before.rates.is_some();
+        let totals = async || {
+            let totals = Totals::ask(self.dialer, self.node, &self.cluster.nodes);
+            if has_rates { totals.await } else { None }
+        };
+        let (first, elsewhere, at_first) =
+            tokio::join!(own_calls(), self.calls_elsewhere_in(half), totals());
+        let (middle, at_middle) = tokio::join!(own_calls(), totals());
         let end = Instant::now() + half;
 
         let replicas = self.compare().await;
@@ -124,7 +161,7 @@ impl Canary<'_> {
         };
         sleep_until(end.into()).await;
 
-        let last = metrics_of(self.dialer, self.node).await;
+        let (last, at_last) = tokio::join!(metrics_of(self.dialer, self.node), totals());
         let last = last.as_ref().map_err(String::clone);
         let quarantines = last.clone().and_then(|metrics| {
             let count = metrics
@@ -147,6 +184,13 @@ impl Canary<'_> {
             replicas,
             leading,
         });
+        if let (Some(earlier), Some(first), Some(middle), Some(last)) =
+            (before.rates, at_first, at_middle, at_last)
+            && let Some(ended) = rates::judge(earlier, [middle.since(&first), last.since(&middle)])
+        {
+            checks.retain(|it| it.check != ended.check || it.verdict == Verdict::Bad);
+            checks.push(ended);
+        }
         let led = self
             .cluster
             .keyspace_to_lead(self.node)

@@ -128,8 +128,7 @@ pub async fn run(
     if !args.dry_run {
         result = roll.all(&mut plan, progress).await;
     }
-    plan::show(&plan, args.dry_run, screen)?;
-    screen.flush()?;
+    let shown = plan::show(&plan, args.dry_run, screen).and_then(|()| screen.flush());
     let left = plan.iter().filter(|step| step.outcome != Outcome::Passed);
     let left: Vec<&str> = left.map(|step| step.name.as_str()).collect();
     if result.is_err() && !left.is_empty() {
@@ -138,7 +137,9 @@ pub async fn run(
             "stopped; to continue later, run the command with --nodes {left}"
         ));
     }
-    result.map(|()| Code::Ok)
+    // A closed output must not hide a failure.
+    let result = result.map_err(|failure| plan::with_effects(failure, &plan));
+    result.and(shown).map(|()| Code::Ok)
 }
 
 impl Roll<'_> {
@@ -206,7 +207,15 @@ impl Roll<'_> {
             }
             let prepared = async {
                 let before = Before::ask(self.client, self.dialer, &step.node, &step.failed_checks);
-                Ok(tokio::join!(before, self.prepare(step)))
+                let (mut before, mut restart) = tokio::join!(before, self.prepare(step));
+                let may_be_canary = !self.args.no_canary && !progress.coverage.has_clients();
+                if may_be_canary && step.has_clients && !step.is_sick {
+                    before
+                        .measure_load(self.client, self.dialer, &step.node)
+                        .await;
+                    restart = self.prepare(step).await;
+                }
+                Ok((before, restart))
             };
             let (before, restart) = self.unless_signalled(prepared).await?;
             let (label, zone) = (&step.label, &step.node.zone);
@@ -295,11 +304,20 @@ impl Roll<'_> {
             has_clients: step.has_clients,
         };
         let is_canary = progress.coverage.needs_canary(&duties) || !step.failed_checks.is_empty();
-        if self.args.no_canary || !is_canary {
+        if self.args.no_canary {
+            return Ok(());
+        }
+        // Each node has its own addresses, so no canary can stand for another node here.
+        step.findings = before.lost_addresses(self.dialer, node).await;
+        let has_findings = !step.findings.is_empty();
+        if has_findings && (!is_canary || canary::worst(&step.findings) == Verdict::Bad) {
+            self.act_on_verdict(step)?;
+        }
+        if !is_canary {
             return Ok(());
         }
         let canary = self.canary(&cluster, node, &progress.changed, returned_at);
-        step.findings = canary.judge(before).await;
+        step.findings.extend(canary.judge(before).await);
         self.act_on_verdict(step)?;
         progress.coverage.add(duties, &step.findings);
         // Check the cluster's health again, because another node may have failed meanwhile.
@@ -341,12 +359,12 @@ impl Roll<'_> {
 
     fn act_on_verdict(&self, step: &Step) -> Result<(), Failure> {
         for finding in &step.findings {
-            let (check, verdict) = (finding.check, finding.verdict);
+            let (check, verdict) = (&finding.check, finding.verdict);
             warn(format_args!("  {check}: {verdict}: {}", finding.evidence));
         }
         let verdict = canary::worst(&step.findings);
         let causes = step.findings.iter().filter(|it| it.verdict == verdict);
-        let causes = Vec::from_iter(causes.map(|it| it.check)).join(", ");
+        let causes = Vec::from_iter(causes.map(|it| it.check.as_str())).join(", ");
         let text = format!(
             "the verdict on the canary {} is {verdict} ({causes})",
             step.label

@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
+    time::Instant,
 };
 
 use futures_util::{
@@ -72,7 +73,16 @@ pub(crate) async fn for_clients(
     }
     let accepted = listener::accept_unix(sockets, "clients", share);
     all.push(accepted.map(|it| Ok(Either::Right(it))).boxed());
-    Ok(stream::select_all(all).boxed())
+    let metrics = context.metrics.clone();
+    let record = move |mut accepted: Accepted| {
+        let enter = |address| metrics.used_addresses.enter(address, Instant::now());
+        match &mut accepted {
+            Either::Left(tcp) => tcp.keep(tcp.local_address().and_then(enter)),
+            Either::Right(unix) => unix.keep(unix.local_address().and_then(enter)),
+        }
+        accepted
+    };
+    Ok(stream::select_all(all).map_ok(record).boxed())
 }
 
 /// Returns the address of a client, and its certificate. A client on a Unix socket counts as one on loopback.

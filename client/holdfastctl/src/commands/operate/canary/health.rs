@@ -30,7 +30,7 @@ pub fn judge(
         Some(it) => (Verdict::Bad, describe(it)),
     };
     Finding {
-        check: "health",
+        check: "health".to_owned(),
         verdict,
         evidence,
     }

@@ -22,7 +22,7 @@ pub enum Verdict {
 
 #[derive(Debug)]
 pub struct Finding {
-    pub check: &'static str,
+    pub check: String,
     pub verdict: Verdict,
     pub evidence: String,
 }
@@ -93,11 +93,11 @@ pub fn judge(evidence: &Evidence) -> Vec<Finding> {
         ("leading", leading(&evidence.leading)),
     ];
     let findings = checks.map(|(check, (verdict, evidence))| Finding {
-        check,
+        check: check.to_owned(),
         verdict,
         evidence,
     });
-    let applies = |finding: &Finding| match finding.check {
+    let applies = |finding: &Finding| match finding.check.as_str() {
         "clients" => evidence.serves_clients,
         "leading" => !matches!(evidence.leading, Leading::NotItsTask),
         _ => true,
@@ -109,7 +109,7 @@ pub fn judge(evidence: &Evidence) -> Vec<Finding> {
 pub fn judge_data(replicas: &BTreeMap<String, Result<bool, String>>) -> Finding {
     let (verdict, evidence) = data(replicas);
     Finding {
-        check: "data",
+        check: "data".to_owned(),
         verdict,
         evidence,
     }
@@ -118,8 +118,7 @@ pub fn judge_data(replicas: &BTreeMap<String, Result<bool, String>>) -> Finding 
 /// Changes `Unknown` to `Bad` for each check that the node failed in an earlier rolling restart.
 pub fn uphold(findings: &mut [Finding], failed_checks: &[String]) {
     for finding in findings {
-        if finding.verdict == Verdict::Unknown && failed_checks.iter().any(|it| it == finding.check)
-        {
+        if finding.verdict == Verdict::Unknown && failed_checks.contains(&finding.check) {
             finding.verdict = Verdict::Bad;
             finding.evidence +=
                 "; so the verdict of the earlier roll stands, which --no-canary would clear";

@@ -29,6 +29,10 @@ impl Coverage {
             || (duties.has_clients && !self.clients)
     }
 
+    pub fn has_clients(&self) -> bool {
+        self.clients
+    }
+
     /// Records a canary that has passed with these findings.
     pub fn add(&mut self, duties: Duties, findings: &[Finding]) {
         self.groups.extend(duties.groups);
@@ -52,7 +56,7 @@ mod tests {
 
     fn after(canary: Duties, clients: Verdict) -> Coverage {
         let finding = Finding {
-            check: "clients",
+            check: "clients".to_owned(),
             verdict: clients,
             evidence: String::new(),
         };

@@ -154,6 +154,18 @@ pub fn make(cluster: &ClusterState, chosen: &[String], past: &Past) -> Result<Ve
     Ok(nodes.into_iter().map(step).collect())
 }
 
+/// Adds to a failure the nodes that were restarted and keep the change.
+pub fn with_effects(failure: Failure, plan: &[Step]) -> Failure {
+    let changed = plan
+        .iter()
+        .filter(|it| it.took.is_some() && it.outcome != Outcome::Undone);
+    let names = Vec::from_iter(changed.map(|step| step.name.as_str()));
+    if names.is_empty() {
+        return failure;
+    }
+    failure.after(format_args!("restarted {}", names.join(", ")))
+}
+
 pub fn show(plan: &[Step], is_dry_run: bool, screen: &mut Screen) -> Result<(), Failure> {
     if screen.format == Format::Json {
         let nodes = plan.iter().map(|step| {
