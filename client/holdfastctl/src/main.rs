@@ -121,8 +121,11 @@ async fn dispatch(args: Args) -> Result<Code, Failure> {
             with_client(&global, is_check, run).await
         }
     }?;
-    screen.flush()?;
-    Ok(code)
+    match screen.flush() {
+        // A closed pipe counts as a success, so it must not replace the code of a failure.
+        Err(failure) if code == Code::Ok || !failure.is_broken_pipe() => Err(failure),
+        _ => Ok(code),
+    }
 }
 
 /// Connects and runs a command. Warns if the endpoints belong to different clusters, which also fails a check command.

@@ -71,7 +71,14 @@ pub async fn alarm(
                 client
                     .admin()
                     .alarm(AlarmAction::Deactivate, active.alarm(), active.member_id);
-            response.alarms.extend(cleared.await?.alarms);
+            match cleared.await {
+                Ok(cleared) => response.alarms.extend(cleared.alarms),
+                Err(error) if response.alarms.is_empty() => return Err(error.into()),
+                Err(error) => {
+                    let done = String::from_iter(response.alarms.iter().map(alarm_line));
+                    return Err(Failure::from(error).after(format_args!("cleared {done}")));
+                }
+            }
         }
     }
     if screen.format != Format::Json {
@@ -119,19 +126,26 @@ pub async fn defrag(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     let (client, endpoints) = targets.resolve(global).await?;
-    let mut code = Code::Ok;
+    let (mut failed, mut shown) = (0, Ok(()));
     // Defragment one node at a time, because an etcd node serves no requests meanwhile.
-    for endpoint in endpoints {
-        match client.admin().defragment(&endpoint).await {
-            Ok(_) => screen.line(format!("Finished defragmenting etcd member[{endpoint}]"))?,
+    for endpoint in &endpoints {
+        match client.admin().defragment(endpoint).await {
+            Ok(_) => {
+                // A closed output must not end the command before the last node.
+                let line = screen.line(format!("Finished defragmenting etcd member[{endpoint}]"));
+                shown = shown.and(line).and(screen.flush());
+            }
             Err(error) => {
                 warn(format_args!("cannot defragment {endpoint}: {error}"));
-                code = Code::Failed;
+                failed += 1;
             }
         }
-        screen.flush()?;
     }
-    Ok(code)
+    match failed {
+        0 => shown.map(|()| Code::Ok),
+        _ if failed == endpoints.len() => Ok(Code::Failed),
+        _ => Ok(Code::Partial),
+    }
 }
 
 /// The response of one endpoint, as table cells and as JSON.

@@ -27,8 +27,70 @@ fn the_removal_of_a_node_that_never_started_is_recorded_under_its_name() {
     assert!(!ran.stdout.contains("node-2"), "{ran:?}");
 }
 
+#[test]
+fn a_create_with_one_wrong_name_creates_nothing() {
+    let cluster = Cluster::start(&["a"]);
+    cluster.output("holdfastctl keyspace create eu");
+    for (code, names) in [
+        (1, "us eu"),
+        (1, "us Wrong"),
+        (1, "us system"),
+        (2, "us us"),
+    ] {
+        cluster.exits(code, &format!("holdfastctl keyspace create {names}"));
+        let all = cluster.json("holdfastctl keyspace list -o json");
+        assert_eq!(all.as_array().unwrap().len(), 2, "{names}: {all}");
+    }
+    cluster.output("holdfastctl keyspace create us asia");
+}
+
+#[test]
+fn a_command_that_reaches_only_some_nodes_has_its_own_exit_code() {
+    let cluster = Cluster::start(&["a"]);
+    let endpoints = format!("{},{}", cluster.endpoint(1), free_address());
+    let defrag = format!("holdfastctl --timeout 3s --endpoints {endpoints} defrag");
+    cluster.until(&defrag, |ran| {
+        ran.code == 8 && ran.stdout.contains("Finished")
+    });
+}
+
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_removal_that_costs_a_zone_or_a_home_needs_force() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        cluster.join("zone-a", free_address(), free_address());
+        cluster.until("holdfastctl node list", |ran| {
+            ran.stdout.contains("spare\tup")
+        });
+        let before = states(&cluster);
+        let refused = cluster.until("holdfastctl node drain node-3 --no-wait", |ran| {
+            ran.code != 4
+        });
+        assert_eq!(refused.code, 1, "{refused:?}");
+        assert!(
+            refused.stderr.contains("loss of zone zone-a"),
+            "{refused:?}"
+        );
+        cluster.exits(1, "holdfastctl node remove node-3 --dry-run");
+
+        cluster.output("holdfastctl keyspace create orders --home zone-c");
+        let plan = cluster.json("holdfastctl node remove node-3 --force --dry-run -o json");
+        let mut keyspaces = plan["keyspaces"].as_array().unwrap().iter();
+        let orders = keyspaces.find(|it| it["name"] == "orders").unwrap();
+        assert_eq!(orders["voters_after"], json!([1, 2, 4]));
+        assert!(orders["losses"].to_string().contains("--home"), "{plan}");
+        assert_eq!(states(&cluster)[2], before[2]);
+
+        let forced = cluster.until_ok("holdfastctl node drain node-3 --force");
+        assert!(forced.stdout.contains("drained"), "{forced:?}");
+        let refused = cluster.exits(1, "holdfastctl node remove node-3");
+        assert!(refused.stderr.contains("--home"), "{refused:?}");
+        cluster.output("holdfastctl keyspace alter orders --home zone-b");
+        cluster.until_ok("holdfastctl node remove node-3");
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -3,11 +3,15 @@
 use holdfast_client::{Client, Effect, ErrorKind, Result, proto::etcdserverpb::KeyspacePermission};
 
 use super::ROOT;
-use crate::exit::warn;
+use crate::exit::{Failure, warn};
 
 /// Sets the default keyspace of a user who was just added. If that is refused, the user is deleted again, because its
 /// clients would use `default`.
-pub async fn give_to_new(client: &Client, user: &str, keyspace: &str) -> Result<()> {
+pub async fn give_to_new(
+    client: &Client,
+    user: &str,
+    keyspace: &str,
+) -> std::result::Result<(), Failure> {
     let Err(error) = client
         .admin()
         .user_set_default_keyspace(user, Some(keyspace))
@@ -17,11 +21,11 @@ pub async fn give_to_new(client: &Client, user: &str, keyspace: &str) -> Result<
         return Ok(());
     };
     if error.effect() != Effect::None || client.admin().user_delete(user).await.is_err() {
-        warn(format_args!(
+        return Err(Failure::from(error).after(format_args!(
             "user {user:?} was added; set its default keyspace with `holdfastctl user set-default-keyspace`"
-        ));
+        )));
     }
-    Err(error)
+    Err(error.into())
 }
 
 /// Warns if the user has a default keyspace that cannot work: the keyspace does not exist, authentication is off, or

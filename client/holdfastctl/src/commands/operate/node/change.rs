@@ -125,8 +125,10 @@ fn show_start(intro: &str, command: &str, screen: &mut Screen) -> Result<(), Fai
         warn(format_args!("{intro}\n  {command}"));
         return Ok(());
     }
-    screen.line(format!("{intro}\n  {command}"))?;
-    screen.flush()
+    let shown = screen.line(format!("{intro}\n  {command}"));
+    // The command is not done yet, so a closed pipe must not count as a success.
+    let stopped = |failure: Failure| Failure::Stopped(failure.code(), failure.to_string());
+    shown.and_then(|()| screen.flush()).map_err(stopped)
 }
 
 pub async fn add(
