@@ -113,6 +113,32 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_leaving_member_that_stops_stays_listed_while_the_other_needs_it() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_of(rng, 2, |_| {}).await;
+            let client = cluster.client(1).await;
+            let mut etcd = ClusterClient::new(cluster.node(1).channel());
+            // With the autopilot paused, the member stops after the request and before its votes have moved.
+            client.pause_autopilot(10 * PATIENCE).await.unwrap();
+            until_ok("it is to leave", async || client.remove_node(2, true).await).await;
+            cluster.node_mut(2).kill9();
+            until("it is seen down", PATIENCE, async || {
+                let list = cluster.node(1).members().await?;
+                ensure(!list.members[1].is_up, &list)
+            })
+            .await;
+            let list = MemberListRequest {
+                linearizable: false,
+            };
+            assert_eq!(succeeds(etcd.member_list(list)).await.members.len(), 2);
+            let again = etcd.member_remove(brief(MemberRemoveRequest { id: 2 }));
+            let again = again.await.unwrap_err();
+            assert_ne!(again.code(), Code::NotFound, "{again}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn a_promotion_or_removal_that_has_not_moved_the_votes_fails_and_can_be_repeated() {
         run(async |rng| {
             let mut cluster = single_node(rng, |_| {});
