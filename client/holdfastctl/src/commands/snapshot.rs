@@ -49,10 +49,10 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Save a keyspace to a file, without blocking writes
+    /// Save a keyspace and the users to a file, without blocking writes
     ///
-    /// The file appears only when it is complete and checked; check a copy from standard output with `snapshot status`. If no node has a quorum within --timeout, the command
-    /// warns and saves what one node has.
+    /// The file appears only when it is complete and checked; check a copy from standard output with `snapshot status`. The command fails if no node has a quorum
+    /// within --timeout.
     Save(SaveArgs),
     /// Create a private key for encrypted backups, and print its public key
     Keygen {
@@ -136,7 +136,9 @@ pub async fn run(
             let survey = survey::of_file(source, contents, &request);
             let survey = survey.map_err(|it| refused("the snapshot", it))?;
             let is_target = |name: &str| survey.backup.keyspaces.iter().any(|it| it.target == name);
-            let live = remote.live(is_target).await?;
+            // A new cluster has `default`, and the plan must know whether that has data.
+            let is_involved = |name: &str| is_target(name) || name == DEFAULT_KEYSPACE;
+            let live = remote.live(is_involved).await?;
             let path = &file.to_string_lossy();
             let origin = Origin::File { survey, path };
             let planned = Operation::plan(&remote, origin, &live, &request, &mut |_| {}).await;

@@ -62,14 +62,14 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, ClapArgs)]
 #[group(multiple = false)]
 struct UserFlags {
-    /// Also add the users and roles of the backup, and enable authentication if it was enabled [default when all
-    /// keyspaces of a Holdfast cluster are restored into a new one]
+    /// Also add the users and roles of the backup, and enable authentication if it was enabled [default when a
+    /// snapshot or all keyspaces of an archive are restored into a new cluster]
     #[arg(long)]
     users: bool,
     /// Like --users, but restore no keyspace
     #[arg(long)]
     users_only: bool,
-    /// Do not restore the users and roles of the backup
+    /// Do not restore the users and roles of the backup, even if that leaves protected keys open
     #[arg(long)]
     no_users: bool,
 }

@@ -42,7 +42,8 @@ pub struct Request {
 /// Whether a restore adds the users and roles of its backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Users {
-    /// The users are restored only if all keyspaces are restored, into a cluster without users of its own.
+    /// The users are restored only into a cluster without users of its own: with all keyspaces of a backup, or with the
+    /// snapshot of one keyspace if the cluster has no other data.
     #[default]
     IfNew,
     /// The users and roles are always restored.

@@ -18,8 +18,8 @@ pub struct Backup {
     pub imported_users: Vec<String>,
     /// Whether authentication was on. Backups of older versions do not record that.
     pub was_protected: Option<bool>,
-    /// Whether the backup is an etcd snapshot, whose users are added only on request.
-    pub is_of_etcd: bool,
+    /// Whether one keyspace is restored from a snapshot file.
+    pub is_single_snapshot: bool,
     /// The problems that occurred while the backup was read.
     pub warnings: Vec<String>,
 }

@@ -35,10 +35,7 @@ pub fn of_file(
     mut contents: Vec<Contents>,
     request: &Request,
 ) -> Result<Survey, Error> {
-    let mut backup = Backup {
-        is_of_etcd: source.is_of_etcd(),
-        ..Backup::default()
-    };
+    let mut backup = Backup::default();
     let renamed = request.name.as_ref().or(request.keyspace.as_ref());
     match source.accounts() {
         Some(etcd) => backup.set_accounts(users::of_etcd(
@@ -49,7 +46,7 @@ pub fn of_file(
     }
     let names: Vec<String> = contents.iter().map(|it| it.header.name.clone()).collect();
     // An etcd snapshot has no keyspaces, so the selected one is only the destination of its keys.
-    if let Some(selected) = request.keyspace.as_ref().filter(|_| !backup.is_of_etcd) {
+    if let Some(selected) = request.keyspace.as_ref().filter(|_| !source.is_of_etcd()) {
         contents.retain(|it| it.header.name == *selected);
     }
     let is_clear = contents.len() == 1 || (contents.len() > 1 && request.name.is_none());
@@ -58,6 +55,7 @@ pub fn of_file(
             "the backup has the keyspaces {names:?}; choose one with --keyspace, and give it a new name with --as"
         )));
     }
+    backup.is_single_snapshot = contents.len() == 1;
     for contents in contents {
         let header = &contents.header;
         let (revision, time) = (header.revision, time::show(header.time_ms));

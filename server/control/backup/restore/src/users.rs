@@ -107,6 +107,9 @@ pub(crate) fn decide(
     let enables = import.additions.contains(&Addition::Enable);
     let warning = match backup.was_protected {
         _ if live.accounts.is_enabled || enables => None,
+        Some(true) if !matches!(request.users, Users::No | Users::Only) && !request.is_first => {
+            return Err(would_open(backup));
+        }
         Some(true) => Some(
             "authentication was on where this backup was made, and it is off here, so every client can read and change \
              the restored keys; restore the users with --users-only, or add users and run `auth enable`",
@@ -121,6 +124,38 @@ pub(crate) fn decide(
     Ok(import)
 }
 
+/// Returns the refusal of a restore that would leave protected keys open to every client.
+fn would_open(backup: &Backup) -> Error {
+    let can_protect = backup.accounts.as_ref().is_some_and(|it| it.is_enabled);
+    let remedy = if can_protect {
+        "--users adds the backup's users and switches authentication on for the whole cluster"
+    } else {
+        "Add users and run `auth enable` first"
+    };
+    Error::Refused(format!(
+        "authentication was on where this backup was made, and it is off here, so every client could read and change \
+         the restored keys. {remedy}; --no-users restores the keys without protection"
+    ))
+}
+
+/// Returns whether the snapshot of one keyspace becomes all the data of a new cluster. Only then may it decide who the
+/// cluster's users are.
+fn founds_cluster(backup: &Backup, saved: &BackupAccounts, live: &Live) -> bool {
+    // An earlier run of this restore has decided so.
+    if !backup.imported_users.is_empty() {
+        return true;
+    }
+    // This may be the saved cluster, and it may have deleted users since.
+    if !live.has_always_been_open && live.accounts.revision > saved.revision {
+        return false;
+    }
+    // A cluster that has always been open cannot have saved a protected snapshot.
+    let is_foreign = live.has_always_been_open && saved.is_enabled;
+    let is_target = |name: &str| backup.keyspaces.iter().any(|it| it.target == name);
+    let mut used = live.keyspaces.iter().filter(|(_, it)| it.may_have_data());
+    used.all(|(name, _)| is_foreign && is_target(name))
+}
+
 /// Returns the users and roles of the backup, if the restore adds them.
 fn wanted<'a>(
     backup: &'a Backup,
@@ -130,7 +165,8 @@ fn wanted<'a>(
 ) -> Result<Option<&'a BackupAccounts>, Error> {
     let Some(accounts) = &backup.accounts else {
         if request.users.are_required() {
-            let why = "this backup has no users or roles; a snapshot of Holdfast has them only if it was saved with --all";
+            let why = "this backup has no users or roles; a snapshot has them only if its saver had the right backup, and before \
+                       release 0.4 only with --all";
             return Err(Error::Usage(why.into()));
         }
         return Ok(None);
@@ -138,10 +174,14 @@ fn wanted<'a>(
     let why_not = match request.users {
         Users::Also | Users::Only => return Ok(Some(accounts)),
         Users::No => None,
-        Users::IfNew if backup.is_of_etcd => {
-            Some("the users and roles of this snapshot are left out; pass --users to import them")
+        Users::IfNew if backup.is_single_snapshot && !founds_cluster(backup, accounts, live) => {
+            let is_missing =
+                |user: &User| live.accounts.users.iter().all(|it| it.name != user.name);
+            accounts.users.iter().any(is_missing).then_some(
+                "this cluster is in use, so the users of the snapshot are left out; pass --users to add them",
+            )
         }
-        Users::IfNew if !request.is_whole() => None,
+        Users::IfNew if !backup.is_single_snapshot && !request.is_whole() => None,
         // A restore must not bring back a user that a cluster in use has deleted since the backup.
         Users::IfNew if live.has_own_users() => Some(
             "this cluster has its own users, so those of the backup are left out; pass --users to add them",
@@ -340,131 +380,4 @@ pub(crate) fn of_etcd(etcd: &Accounts, keyspace: &str) -> BackupAccounts {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the accounts of a cluster in which `ann` has these roles, and the role `cards` may read these keys.
-    fn accounts(roles: &[&str], keys: &[&'static str]) -> BackupAccounts {
-        let permission = |key: &&'static str| KeyspacePermission {
-            keyspace: "shop".into(),
-            perm: Some(Permission {
-                key: (*key).into(),
-                ..Default::default()
-            }),
-        };
-        let ann = User {
-            name: "ann".into(),
-            roles: roles.iter().map(ToString::to_string).collect(),
-            ..Default::default()
-        };
-        let cards = Role {
-            name: "cards".into(),
-            permissions: keys.iter().map(permission).collect(),
-            rights: Vec::new(),
-        };
-        BackupAccounts {
-            is_enabled: true,
-            revision: 7,
-            users: vec![ann],
-            roles: vec![cards],
-        }
-    }
-
-    fn added(saved: BackupAccounts, live: &Live, grant_existing: bool) -> Option<Vec<Addition>> {
-        let backup = Backup {
-            accounts: Some(saved),
-            ..Backup::default()
-        };
-        let request = Request {
-            users: Users::Only,
-            grant_existing,
-            ..Request::default()
-        };
-        let import = decide(&backup, live, &request, &mut Vec::new());
-        Some(import.ok()?.additions)
-    }
-
-    fn cluster(accounts: BackupAccounts) -> Live {
-        Live {
-            accounts,
-            ..Live::default()
-        }
-    }
-
-    fn with_right() -> BackupAccounts {
-        let mut saved = accounts(&[], &[]);
-        saved.roles[0].rights.push(Right::BACKUP);
-        saved
-    }
-
-    #[test]
-    fn an_existing_user_gains_nothing_without_the_flag() {
-        for (saved, roles, is_gain) in [
-            (accounts(&[ROOT], &[]), &[][..], true),
-            (accounts(&[], &["a"]), &["cards"], true),
-            (accounts(&[], &["a"]), &[], false),
-            (with_right(), &["cards"], true),
-            (with_right(), &[], false),
-            (accounts(&["cards"], &[]), &[ROOT], false),
-        ] {
-            let live = cluster(accounts(roles, &[]));
-            let with_flag = added(saved.clone(), &live, true).unwrap();
-            assert!(matches!(with_flag[..], [Addition::Revision { .. }, _]));
-            assert_eq!(added(saved, &live, false), (!is_gain).then_some(with_flag));
-        }
-    }
-
-    #[test]
-    fn rights_need_their_feature() {
-        let live = Live {
-            lacks_rights: true,
-            ..Live::default()
-        };
-        assert_eq!(added(with_right(), &live, true), None);
-        assert!(added(accounts(&[], &[]), &live, true).is_some());
-    }
-
-    #[test]
-    fn the_revision_passes_the_backup_and_the_clock_if_anything_is_added() {
-        for (now_ms, above) in [(1, 7), (900, 900)] {
-            let live = Live {
-                now_ms,
-                ..Live::default()
-            };
-            let additions = added(with_right(), &live, false).unwrap();
-            assert_eq!(additions[0], Addition::Revision { above });
-        }
-        assert_eq!(
-            added(with_right(), &cluster(with_right()), false),
-            Some(vec![])
-        );
-    }
-
-    #[test]
-    fn a_role_of_etcd_keeps_all_that_its_permissions_allow() {
-        let permission = |access: Type, key: &'static str, end: &'static str| KeyspacePermission {
-            keyspace: "shop".into(),
-            perm: Some(Permission {
-                perm_type: access.into(),
-                key: key.into(),
-                range_end: end.into(),
-            }),
-        };
-        let of_etcd = [
-            permission(Type::Read, "app", ""),
-            permission(Type::Read, "app", "apq"),
-            permission(Type::Write, "app", "apq"),
-            permission(Type::Read, "app", ""),
-            permission(Type::Write, "", "\0"),
-            permission(Type::Read, "", ""),
-            permission(Type::Read, "z", "a"),
-        ];
-        let expected = [
-            ("\0", "\0", Type::Write),
-            ("app", "", Type::Read),
-            ("app", "apq", Type::Readwrite),
-        ];
-        let expected = expected.map(|(key, end, it)| (("shop".into(), key.into(), end.into()), it));
-        assert_eq!(merged(&of_etcd), Ranges::from(expected));
-    }
-}
+mod tests;
