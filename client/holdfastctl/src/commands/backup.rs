@@ -99,7 +99,9 @@ pub async fn run(
         Error::Location(why) => Failure::usage(format!("{from}: {why}")),
         error => Failure::Stopped(Code::AtRisk, format!("{from}: {error}")),
     };
-    let location: Location = from.parse().map_err(failed)?;
+    // The refused text may hold a password.
+    let refused = |why| Failure::usage(format!("--from: {why}"));
+    let location: Location = from.parse().map_err(refused)?;
     let identities = args.keys.read()?;
     let names = if args.all {
         let keyspaces = client.admin().activity().await?.keyspaces;

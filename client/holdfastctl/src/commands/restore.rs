@@ -204,7 +204,8 @@ async fn open(global: &Global, args: &RestoreArgs) -> Result<(String, Archive), 
     })?;
     let location = from
         .parse::<Location>()
-        .map_err(|it| refused(&from, it.into()))?;
+        // The refused text may hold a password.
+        .map_err(|it| refused("--from", it.into()))?;
     if let Some(warning) = location.warning() {
         crate::exit::warn(format_args!("warning: {warning}"));
     }

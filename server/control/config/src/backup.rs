@@ -78,7 +78,10 @@ impl BackupConfig {
                 .any(|it| to.starts_with(it))
         {
             let remedy = "must be the absolute path of a directory, or s3://BUCKET/PREFIX";
-            problems.push(("backup.to", self.to.clone(), remedy));
+            // A mistyped URL may hold a password.
+            let shown = to.find([':', '?']).map_or(to, |at| &to[..at]);
+            let dots = if shown == to { "" } else { "…" };
+            problems.push(("backup.to", format!("{shown}{dots}"), remedy));
         }
         if self.interval_ms < limits::BACKUP_INTERVAL_MS_MIN {
             let remedy = "must be at least 1s";
@@ -108,6 +111,10 @@ mod tests {
         assert_eq!(read("to = 's3://bucket'").problems(), []);
         assert_eq!(read("to = 'none'").problems(), []);
         assert!(read("encrypt_to = ['none']").keys().is_empty());
+        assert_eq!(
+            read("to = 'https://ann:hidden@host'").problems()[0].1,
+            "https…"
+        );
         for (line, field) in [
             ("keep = 0", "backup.keep"),
             ("keep = 'long'", "backup.keep"),

@@ -10,6 +10,9 @@
 //!
 //! With keys, three of AWS's environment variables apply only with `variables=all`. A node may have them for another
 //! purpose, and they would move its archive.
+//!
+//! Clients can read the location, and errors name the endpoint. So a location that parses holds no secret, and a refusal
+//! does not repeat the text.
 
 pub(crate) mod directory;
 mod s3;
@@ -62,6 +65,25 @@ struct Address {
 
 fn refused(why: impl Into<String>) -> Error {
     Error::Location(why.into())
+}
+
+/// Checks the URL of an S3 endpoint. The S3 library panics on an invalid one, and prints it in its errors.
+fn check_endpoint(text: &str) -> Result<(), Error> {
+    let has_scheme = text.starts_with("http://") || text.starts_with("https://");
+    let is_url = reqwest::Url::parse(text).is_ok() && !text.contains(char::is_whitespace);
+    if !has_scheme || !is_url {
+        return Err(refused(
+            "the endpoint must be a URL with http:// or https://",
+        ));
+    }
+    // A password with a slash parses as a port and a path, so look at the text.
+    if text.contains(['@', '?', '#']) {
+        return Err(refused(
+            "the endpoint must have no user, password or query, because clients and logs would show them; set \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        ));
+    }
+    Ok(())
 }
 
 fn environment(name: &str) -> Option<String> {
@@ -141,7 +163,10 @@ impl Bucket {
         };
         for option in options.split('&').filter(|option| !option.is_empty()) {
             match option.split_once('=') {
-                Some(("endpoint", url)) => bucket.endpoint = Some(url.to_owned()),
+                Some(("endpoint", url)) => {
+                    check_endpoint(url)?;
+                    bucket.endpoint = Some(url.to_owned());
+                }
                 Some(("region", region)) => bucket.region = Some(region.to_owned()),
                 Some(("credentials", "role")) => bucket.uses_role = true,
                 Some(("variables", "all")) => bucket.reads_all_variables = true,
@@ -227,16 +252,13 @@ impl Bucket {
         }
         if let Some(url) = &address.endpoint {
             let is_plain = url.starts_with("http://");
-            // The S3 library panics on an invalid URL, so check the URL first.
-            let is_url = reqwest::Url::parse(url).is_ok() && !url.contains(char::is_whitespace);
-            if !is_url || !(is_plain || url.starts_with("https://")) {
-                return Err(refused(
-                    "the endpoint must be a URL with http:// or https://",
-                ));
-            }
             builder = builder.with_endpoint(url).with_allow_http(is_plain);
             // The library prefers `S3Endpoint`, which it may have read from `AWS_ENDPOINT_URL_S3` when a role is used.
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, url);
+        }
+        // With a role, the library reads further variables by itself.
+        if let Some(url) = builder.get_config_value(&AmazonS3ConfigKey::Endpoint) {
+            check_endpoint(&url)?;
         }
         // A bucket with Object Lock refuses uploads without a checksum.
         let algorithm = builder.get_config_value(&AmazonS3ConfigKey::Checksum);
@@ -333,10 +355,36 @@ mod tests {
         for set in [&[][..], &keys[..1], &keys[1..]] {
             assert!(refusal(local, set).unwrap().contains("needs credentials"));
         }
-        assert!(
-            refusal("b?endpoint=127.0.0.1:1", &keys)
-                .unwrap()
-                .contains("URL")
-        );
+    }
+
+    /// This test creates only builders, so it sends no request.
+    #[test]
+    fn an_endpoint_with_a_secret_is_refused_and_not_repeated() {
+        for url in [
+            "http://ann:hidden@127.0.0.1:1",
+            "https://hidden@127.0.0.1:1/path",
+            "http://127.0.0.1:1/hidden@127.0.0.1:1",
+            "http://127.0.0.1:1/?token=hidden",
+            "http://127.0.0.1:1/#hidden",
+            "ann:hidden@127.0.0.1:1",
+            "127.0.0.1:1",
+        ] {
+            let as_option = Bucket::parse(&format!("b?endpoint={url}")).err();
+            let mut refusals = vec![as_option];
+            for (name, location) in [("AWS_ENDPOINT_URL", "b"), (S3_ENDPOINT, "b?variables=all")] {
+                let variable = |asked: &str| match asked {
+                    "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => Some("dummy".to_owned()),
+                    _ => (asked == name).then(|| url.to_owned()),
+                };
+                refusals.push(Bucket::parse(location).unwrap().builder(variable).err());
+            }
+            for refusal in refusals {
+                let text = refusal.expect(url).to_string();
+                assert!(
+                    text.contains("endpoint") && !text.contains("hidden"),
+                    "{text}"
+                );
+            }
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! - Backups begin encrypted if any node has a key, and stay encrypted while any node has a key.
 //! - A node whose own location is `none` writes nothing, whatever the cluster has decided.
 
+use holdfast_backup::Location;
 use holdfast_config::{BackupConfig, BackupMode};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::registry::{BackupPlace, BackupSettingsRecord, NodeBackupSettings};
@@ -65,7 +66,12 @@ pub(super) fn location<'a>(
 ) -> Option<&'a str> {
     let undecided = own.place.as_ref().filter(|_| !record.is_decided);
     let place = place_of_node(record, own).or(undecided)?;
-    Some(place.to.as_str()).filter(|to| !to.is_empty())
+    Some(place.to.as_str()).filter(|to| is_valid(to))
+}
+
+/// Returns whether a location may be used and shown. An older version may have recorded one that holds a password.
+fn is_valid(to: &str) -> bool {
+    to.parse::<Location>().is_ok()
 }
 
 fn next_place(record: &BackupSettingsRecord, members: usize) -> Option<&BackupPlace> {
@@ -137,7 +143,13 @@ pub(super) fn with(
 /// Returns warnings for the operator of a node whose backup settings are `own`.
 pub(super) fn warnings(record: &BackupSettingsRecord, own: &NodeBackupSettings) -> Vec<String> {
     let place = record.place.clone().unwrap_or_default();
-    let (to, mut warnings) = (&place.to, Vec::new());
+    let is_shown = place.to.is_empty() || is_valid(&place.to);
+    let to = if is_shown {
+        &place.to
+    } else {
+        "an invalid location"
+    };
+    let mut warnings = Vec::new();
     match own.place.as_ref().filter(|own| **own != place) {
         Some(own) if own.to.is_empty() => warnings.push(format!(
             "its backup.to is none, so the keyspaces that it leads are not backed up to {to}"
@@ -215,6 +227,14 @@ mod tests {
         }
         assert_eq!(location(&agreed("/b", ""), &own), Some("/b"));
         assert_eq!(location(&agreed("none", ""), &own), None);
+    }
+
+    #[test]
+    fn a_recorded_location_with_a_password_is_never_shown() {
+        let record = agreed("s3://b?endpoint=http://ann:hidden@127.0.0.1:1", "");
+        let own = node(1, "s3://b", "");
+        assert_eq!(location(&record, &own), None);
+        assert!(warnings(&record, &own)[0].ends_with("an invalid location"));
     }
 
     #[test]
