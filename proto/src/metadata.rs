@@ -33,8 +33,11 @@ pub const TRACEPARENT: &str = "traceparent";
 
 /// The maximum staleness that a serializable read accepts, in the format of [`staleness::parse`].
 pub const MAX_STALENESS: &str = "holdfast-max-staleness";
-/// With the value `holdfast`: the snapshot must have Holdfast's format, whichever format etcd's clients get.
+/// With the value `holdfast` or [`WITH_LAST_DELETES`]: the snapshot must have Holdfast's format, whichever format etcd's
+/// clients get. With this key and without [`MAX_STALENESS`], the client accepts a snapshot that no quorum has confirmed.
 pub const SNAPSHOT_FORMAT: &str = "holdfast-snapshot-format";
+/// A value of [`SNAPSHOT_FORMAT`]: the deletes of the last revision follow the keys, because etcd's format needs them.
+pub const WITH_LAST_DELETES: &str = "holdfast-with-last-deletes";
 /// In the response to a serializable read: an upper bound on its staleness in milliseconds, if the node knows one.
 pub const STALENESS_MS: &str = "holdfast-staleness-ms";
 

@@ -7,7 +7,7 @@ use holdfast_proto::{
     etcdserverpb::{
         SnapshotRequest, SnapshotResponse, TxnRequest, maintenance_client::MaintenanceClient,
     },
-    metadata::{SNAPSHOT_FORMAT, TIMEOUT},
+    metadata::{SNAPSHOT_FORMAT, TIMEOUT, WITH_LAST_DELETES},
     repeat::Content,
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
@@ -47,7 +47,11 @@ impl SnapshotStream {
     }
 }
 
-impl Rpc for SnapshotRequest {
+/// A request for a snapshot, with the value of its metadata [`SNAPSHOT_FORMAT`].
+#[derive(Clone)]
+struct Snapshot(&'static str);
+
+impl Rpc for Snapshot {
     type Response = Streaming<SnapshotResponse>;
 
     fn class(&self) -> Class {
@@ -60,30 +64,40 @@ impl Rpc for SnapshotRequest {
     ) -> Result<Response<Self::Response>, Status> {
         // Remove the gRPC timeout, because it would limit the whole stream.
         request.metadata_mut().remove(TIMEOUT);
-        let own_format = MetadataValue::from_static("holdfast");
+        let own_format = MetadataValue::from_static(request.get_ref().0);
         request.metadata_mut().insert(SNAPSHOT_FORMAT, own_format);
         let mut service = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-        service.snapshot(request).await
+        service.snapshot(request.map(|_| SnapshotRequest {})).await
     }
 }
 
 impl Admin<'_> {
     /// Streams a snapshot of this client's whole keyspace, regardless of its namespace. With Holdfast, it has every write
-    /// that was acknowledged before.
+    /// that was acknowledged before. It has the users if the caller has the right `backup`.
     pub async fn snapshot(self) -> Result<SnapshotStream> {
-        Ok(SnapshotStream {
-            responses: self.client.run(Confirmed(SnapshotRequest {})).await?,
-            timeout: self.client.timeout().max(SILENCE_MIN),
-        })
+        self.stream(Snapshot("holdfast"), true).await
     }
 
     /// Like [`snapshot`](Self::snapshot), but a node without a quorum sends what its own replica has. That can lack
     /// acknowledged writes.
     pub async fn snapshot_without_quorum(self) -> Result<SnapshotStream> {
-        Ok(SnapshotStream {
-            responses: self.client.run(SnapshotRequest {}).await?,
-            timeout: self.client.timeout().max(SILENCE_MIN),
-        })
+        self.stream(Snapshot("holdfast"), false).await
+    }
+
+    /// Streams a snapshot that is to be converted to etcd's format. It also has the deletes of its last revision, and
+    /// cannot be restored as it is.
+    pub async fn snapshot_to_convert(self, needs_quorum: bool) -> Result<SnapshotStream> {
+        self.stream(Snapshot(WITH_LAST_DELETES), needs_quorum).await
+    }
+
+    async fn stream(self, request: Snapshot, needs_quorum: bool) -> Result<SnapshotStream> {
+        let responses = if needs_quorum {
+            self.client.run(Confirmed(request)).await?
+        } else {
+            self.client.run(request).await?
+        };
+        let timeout = self.client.timeout().max(SILENCE_MIN);
+        Ok(SnapshotStream { responses, timeout })
     }
 
     /// Begins to restore this client's keyspace. The keyspace serves no requests until [`load`](Self::load) has

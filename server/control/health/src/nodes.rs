@@ -149,8 +149,8 @@ fn judge_settings(activity: &ActivityResponse) -> Vec<Finding> {
     by_name.into_iter().map(finding).collect()
 }
 
-/// Checks that all nodes see the same backup directory, by comparing its marker file. Equal paths prove nothing,
-/// because a node without the shared mount has a local directory there.
+/// Checks that all nodes see the same archive, by comparing its marker file. Equal settings prove nothing: a node
+/// without the shared mount has a local directory there, and a node's environment can name another S3 store.
 fn judge_archives(activity: &ActivityResponse) -> Option<Finding> {
     let mut by_mark = BTreeMap::<&str, Vec<String>>::new();
     for report in &activity.nodes {
@@ -169,7 +169,7 @@ fn judge_archives(activity: &ActivityResponse) -> Option<Finding> {
     sets.sort();
     (sets.len() > 1).then(|| {
         Kind::BackupUnhealthy.because(format!(
-            "the nodes find different archives in the backup directory ({}); mount the same share on all",
+            "the nodes find different archives at backup.to ({}); give all the same share, or the same S3 endpoint",
             sets.join(" against ")
         ))
     })

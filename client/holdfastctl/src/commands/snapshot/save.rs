@@ -14,12 +14,15 @@ use holdfast_backup::{
     encryption::Recipients,
     format::{Decoder, Encoder, Part},
 };
-use holdfast_client::{Bytes, Client, ErrorKind, SnapshotStream};
+use holdfast_client::{
+    Bytes, Client, ErrorKind, SnapshotStream,
+    proto::v1::{BackupAccounts, BackupHeader},
+};
 
 use super::{of_file, open};
 use crate::{
     commands::restore::{accounts, progress::Progress},
-    exit::{Failure, warn},
+    exit::{Code, Failure, warn},
     output,
 };
 
@@ -27,9 +30,15 @@ use crate::{
 pub struct SaveArgs {
     /// The file to write, or - for standard output
     file: PathBuf,
-    /// Save all keyspaces, each at its own revision, and the users with their password hashes
+    /// Save all keyspaces, each at its own revision
     #[arg(long)]
     all: bool,
+    /// Leave out the users and their password hashes
+    #[arg(long)]
+    no_users: bool,
+    /// If no node has a quorum, save what one node has. That may lack acknowledged writes
+    #[arg(long)]
+    allow_stale: bool,
     /// Encrypt the file for this age public key. May be repeated
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     encrypt_to: Vec<String>,
@@ -42,7 +51,7 @@ pub struct SaveArgs {
 enum FileFormat {
     /// For `holdfastctl snapshot restore`
     Holdfast,
-    /// Also for `etcdutl snapshot restore`: one keyspace with its leases, and the users with their password hashes
+    /// Also for `etcdutl snapshot restore`: one keyspace without its settings
     Etcd,
 }
 
@@ -88,16 +97,22 @@ pub(super) fn create_private(path: &OsStr) -> io::Result<File> {
         .open(path)
 }
 
-/// Sends the requests of `snapshot save`. They require a quorum until one fails for lack of it. From then on, the
-/// answer of a single node is accepted.
-#[derive(Default)]
+/// Sends the requests of `snapshot save`. They require a quorum. With `--allow-stale`, the answer of a single node is
+/// accepted once a request has failed for lack of a quorum.
 struct Quorum {
+    is_optional: bool,
     is_lost: bool,
 }
 
 impl Quorum {
-    /// Sends a request, and falls back to one node's answer if there is no quorum. The argument of the closure says
-    /// whether the answer needs a quorum.
+    fn new(args: &SaveArgs) -> Self {
+        Self {
+            is_optional: args.allow_stale,
+            is_lost: false,
+        }
+    }
+
+    /// Sends a request. The argument of the closure says whether the answer needs a quorum.
     async fn ask<T, F>(&mut self, ask: impl Fn(bool) -> F) -> Result<T, Failure>
     where
         F: Future<Output = holdfast_client::Result<T>>,
@@ -106,6 +121,12 @@ impl Quorum {
             return Ok(ask(false).await?);
         }
         match ask(true).await {
+            Err(error) if error.is_retryable() && !self.is_optional => {
+                warn(
+                    "if the quorum is lost, --allow-stale saves what one node has; give it a new file",
+                );
+                Err(error.into())
+            }
             Err(error) if error.is_retryable() => {
                 let answer = ask(false).await?;
                 self.is_lost = true;
@@ -146,6 +167,13 @@ async fn names(client: &Client, needs_quorum: bool) -> holdfast_client::Result<V
         .collect())
 }
 
+const LACKS_USERS: &str = "authentication is on, but the snapshot has no users: they need the right backup, and on a node of \
+    release 0.3 also --all";
+
+fn lacks_users(header: &BackupHeader) -> bool {
+    header.was_protected() && header.accounts.is_none()
+}
+
 /// Saves a snapshot, and returns what it holds.
 pub(super) async fn save(client: &Client, args: &SaveArgs) -> Result<Vec<Contents>, Failure> {
     let mut recipients = args.recipients()?;
@@ -184,6 +212,10 @@ pub(super) async fn save(client: &Client, args: &SaveArgs) -> Result<Vec<Content
         Some(contents) => vec![contents],
         None => open(&partial.0, false, identities).await?.1,
     };
+    let header = contents.first().map(|it| &it.header);
+    if !args.no_users && header.is_some_and(lacks_users) {
+        warn(format_args!("warning: {LACKS_USERS}"));
+    }
     fs::rename(&partial.0, path).map_err(failed)?;
     File::open(directory)
         .and_then(|it| it.sync_all())
@@ -210,12 +242,12 @@ async fn copy(
     };
     let mut converted = None;
     if args.format == FileFormat::Etcd {
-        converted = Some(copy_for_etcd(client, scratch, &mut write).await?);
-    } else if args.all {
-        copy_all(client, &mut write).await?;
+        converted = Some(copy_for_etcd(client, args, scratch, &mut write).await?);
+    } else if args.all || args.no_users {
+        copy_keyspaces(client, args, &mut write).await?;
     } else {
         // The bytes are not decoded here, so this also saves a snapshot of etcd.
-        let mut stream = Quorum::default().snapshot(client).await?;
+        let mut stream = Quorum::new(args).snapshot(client).await?;
         while let Some(bytes) = stream.message().await? {
             write(&bytes)?;
         }
@@ -227,6 +259,7 @@ async fn copy(
 /// Converts a snapshot of the client's keyspace to etcd's format. So this works with nodes of any version.
 async fn copy_for_etcd(
     client: &Client,
+    args: &SaveArgs,
     scratch: &Path,
     write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<Contents, Failure> {
@@ -237,32 +270,26 @@ async fn copy_for_etcd(
         Error::Io(error) => of_file(scratch, error),
         error => io::Error::other(format!("the snapshot: {error}")).into(),
     };
-    let (mut quorum, mut decoder) = (Quorum::default(), Decoder::default());
+    let (mut quorum, mut decoder) = (Quorum::new(args), Decoder::default());
     let mut writer = EtcdWriter::new(scratch).map_err(failed)?;
-    let mut stream = quorum.snapshot(client).await?;
+    let ask = |needs_quorum| client.admin().snapshot_to_convert(needs_quorum);
+    let mut stream = quorum.ask(ask).await?;
     while let Some(bytes) = stream.message().await? {
         decoder.push(&bytes);
-        while let Some(part) = decoder.next_part().map_err(failed)? {
+        while let Some(mut part) = decoder.next_part().map_err(failed)? {
+            match &mut part {
+                Part::Keyspace(header) if args.no_users => header.accounts = None,
+                Part::Keyspace(header) if header.accounts.is_none() => {
+                    header.accounts = accounts_for_etcd(client, &mut quorum).await?;
+                }
+                _ => {}
+            }
             writer.add(part).map_err(failed)?;
         }
     }
     decoder.finish().map_err(failed)?;
-    let accounts = quorum.ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum));
-    let accounts = match accounts.await {
-        // A caller who only owns the keyspace may not read the users, so save the snapshot without them.
-        Err(Failure::Request(error)) if is_not_permitted(error.kind()) => {
-            warn(
-                "warning: the snapshot has no users or roles, because they need the right backup; an etcd that is \
-                 restored from it has authentication off",
-            );
-            None
-        }
-        accounts => accounts?,
-    };
     let contents = writer.contents().clone();
-    let mut bytes = writer
-        .finish(&accounts.unwrap_or_default())
-        .map_err(failed)?;
+    let mut bytes = writer.finish().map_err(failed)?;
     while !bytes.is_done() {
         write(&bytes.next_chunk().map_err(failed)?)?;
         // Let a signal interrupt the command.
@@ -271,24 +298,49 @@ async fn copy_for_etcd(
     Ok(contents)
 }
 
+/// Fetches the users that a snapshot lacks. etcd's format cannot say that they are missing, so it needs them.
+async fn accounts_for_etcd(
+    client: &Client,
+    quorum: &mut Quorum,
+) -> Result<Option<BackupAccounts>, Failure> {
+    let accounts = quorum.ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum));
+    match accounts.await {
+        Err(Failure::Request(error)) if is_not_permitted(error.kind()) => Err(Failure::Stopped(
+            Code::Failed,
+            "the users need the right backup, and an etcd without them would open the keys to every client; \
+             --no-users accepts that"
+                .to_owned(),
+        )),
+        accounts => accounts,
+    }
+}
+
 /// Returns whether a valid user lacks a right. A failed sign-in is denied too.
 fn is_not_permitted(error: &ErrorKind) -> bool {
     matches!(error, ErrorKind::Denied(why) if why.ends_with("permission denied"))
 }
 
-/// Writes the snapshots of all keyspaces as one stream with one checksum, so that a missing keyspace is detected.
-async fn copy_all(
+/// Writes the snapshots of the selected keyspaces as one stream with one checksum, so that a missing keyspace is detected.
+/// Only the first has the users.
+async fn copy_keyspaces(
     client: &Client,
+    args: &SaveArgs,
     write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut encoder, mut quorum) = (Encoder::default(), Quorum::default());
-    let mut accounts = quorum
-        .ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum))
-        .await?;
-    for name in quorum
-        .ask(|needs_quorum| names(client, needs_quorum))
-        .await?
-    {
+    let (mut encoder, mut quorum) = (Encoder::default(), Quorum::new(args));
+    let mut accounts = None;
+    if !args.no_users {
+        let ask = |needs_quorum| accounts::for_snapshot(client, needs_quorum);
+        accounts = quorum.ask(ask).await?;
+    }
+    let selected = if args.all {
+        quorum
+            .ask(|needs_quorum| names(client, needs_quorum))
+            .await?
+    } else {
+        vec![client.keyspace_name().await?]
+    };
+    for name in selected {
         let broken = |error| io::Error::other(format!("the snapshot of {name:?}: {error}"));
         let mut stream = quorum.snapshot(&client.keyspace(&name)?).await?;
         let mut decoder = Decoder::default();

@@ -1,27 +1,29 @@
 //! Serves the stream of `Maintenance.Snapshot`. `holdfast-archiver` creates the snapshot.
+//!
+//! - A snapshot has every acknowledged write, unless the client has asked to do without a quorum.
+//! - It has the users, if the caller may read them. Otherwise it says that authentication was on. etcd's format cannot say
+//!   that, so it is refused then.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
-use holdfast_api_requests::{
-    caller::Caller,
-    deadline,
-    permission::backup::{needs_quorum, policy_for},
-    status,
-};
-use holdfast_archiver::{BackupError, ForEtcd, accounts_of};
+use holdfast_access::Policy;
+use holdfast_api_requests::{caller::Caller, deadline, permission::backup::needs_quorum, status};
+use holdfast_archiver::{BackupError, ForEtcd, Format, accounts_of};
 use holdfast_config::SnapshotFormat;
 use holdfast_consensus::group::Group;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
-    metadata::SNAPSHOT_FORMAT,
-    v1::BackupAccounts,
+    metadata::{SNAPSHOT_FORMAT, WITH_LAST_DELETES},
 };
 use holdfast_rpcs::{Rpc, declared};
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::MaintenanceService;
 use crate::limits;
+
+const NEEDS_USERS: &str = "holdfast: a snapshot in etcd's format needs the right backup, because without the users it \
+    would open the keys to every client; use `holdfastctl snapshot save`";
 
 fn not_saved(error: BackupError) -> Status {
     match error {
@@ -53,6 +55,20 @@ async fn settle(group: &Group, needs_quorum: bool, deadline: Instant) -> Result<
     Ok(())
 }
 
+/// Returns the users and roles. While authentication is off they protect nothing, so a keyspace in a region that is cut
+/// off can be saved without a quorum of `system`.
+async fn policy(
+    service: &MaintenanceService,
+    needs_quorum: bool,
+    deadline: Instant,
+) -> Result<Arc<Policy>, Status> {
+    let policies = &service.access.policies;
+    if policies.newest_or_known().await?.is_enabled() && needs_quorum {
+        policies.catch_up(deadline).await?;
+    }
+    Ok(policies.known())
+}
+
 /// Answers `Maintenance.Snapshot`. The stream ends if the caller loses the right to read the snapshot's contents.
 pub(super) async fn answer(
     service: &MaintenanceService,
@@ -60,32 +76,37 @@ pub(super) async fn answer(
 ) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
     let group = service.replicas.group(&request).await?;
     let deadline = deadline::of_step(request.metadata());
-    settle(&group, needs_quorum(&request), deadline).await?;
-    let wants_own_format = request.metadata().contains_key(SNAPSHOT_FORMAT);
-    let is_for_etcd =
-        matches!(service.config.etcd.snapshot_format, SnapshotFormat::Etcd) && !wants_own_format;
+    let asked_format = request.metadata().get(SNAPSHOT_FORMAT);
+    // etcd's clients name no format, and have no way to accept a stale snapshot.
+    let needs_quorum = asked_format.is_none() || needs_quorum(&request);
+    let format = match (asked_format, &service.config.etcd.snapshot_format) {
+        (Some(asked), _) if asked == WITH_LAST_DELETES => Format::ToConvert,
+        (Some(_), _) | (None, SnapshotFormat::Holdfast) => Format::Own,
+        (None, SnapshotFormat::Etcd) => Format::Etcd(ForEtcd {
+            dir: service.data.path().to_owned(),
+            reserve_bytes: service.config.storage.reserve_bytes,
+        }),
+    };
+    settle(&group, needs_quorum, deadline).await?;
+    let policy = policy(service, needs_quorum, deadline).await?;
     let check = {
-        let (access, keyspace) = (service.access.clone(), group.keyspace().to_owned());
+        let keyspace = group.keyspace().to_owned();
         let caller = Caller::of(request.extensions()).clone();
-        move |rpc| {
-            let policy = access.policies.known();
+        move |policy: &Policy, rpc| {
             let checked = policy.check_right(&caller.identity, declared(rpc).rights, &keyspace);
             checked.map_err(status::refused)
         }
     };
-    // A caller that only owns the keyspace gets the snapshot without the users.
-    let (accounts, needed) = if is_for_etcd && check(Rpc::BackupsAccounts).is_ok() {
-        let policy = policy_for(&service.access, &request).await?;
-        (accounts_of(policy.record()), Rpc::BackupsAccounts)
+    let (accounts, needed) = if check(&policy, Rpc::BackupsAccounts).is_ok() {
+        (Some(accounts_of(policy.record())), Rpc::BackupsAccounts)
     } else {
-        (BackupAccounts::default(), Rpc::MaintenanceSnapshot)
+        check(&policy, Rpc::MaintenanceSnapshot)?;
+        (None, Rpc::MaintenanceSnapshot)
     };
-    let for_etcd = is_for_etcd.then(|| ForEtcd {
-        accounts,
-        dir: service.data.path().to_owned(),
-        reserve_bytes: service.config.storage.reserve_bytes,
-    });
-    let snapshot = service.backups.snapshot(&group, for_etcd).await;
+    if accounts.is_none() && matches!(format, Format::Etcd(_)) {
+        return Err(Status::permission_denied(NEEDS_USERS));
+    }
+    let snapshot = service.backups.snapshot(&group, accounts, format).await;
     let (revision, pieces) = snapshot.map_err(not_saved)?;
     let header = Some(
         service
@@ -99,6 +120,8 @@ pub(super) async fn answer(
         blob,
         version: version.clone(),
     });
-    let responses = responses.map(move |piece| check(needed).and(piece.map_err(not_saved)));
+    let access = service.access.clone();
+    let responses = responses
+        .map(move |piece| check(&access.policies.known(), needed).and(piece.map_err(not_saved)));
     Ok(Response::new(responses.fuse().boxed()))
 }

@@ -13,13 +13,15 @@ use holdfast_backup::{
     time,
 };
 use holdfast_consensus::group::Group;
-use holdfast_mvcc::{self as mvcc, Lease, Listing, Revisions};
+use holdfast_mvcc::{self as mvcc, Lease, Listing, PastRevisions, Revision, Revisions};
 use holdfast_proto::{
     command::LeaseRecord,
     etcdserverpb::RangeRequest,
-    v1::{BackupHeader, BackupRecords},
+    mvccpb::event::EventType,
+    v1::{BackupAccounts, BackupChanges, BackupHeader, BackupRecords},
 };
 use holdfast_store::state::StateError;
+use prost::Message;
 use tokio::sync::Mutex;
 
 use super::{BackupError, blocking, paced, pinned::Pinned};
@@ -32,6 +34,8 @@ pub(super) struct Export {
     unwritten_leases: Vec<LeaseRecord>,
     lease_ids: HashSet<i64>,
     listing: Listing,
+    /// The next change of the last revision to look at, while its deletes are wanted.
+    unread_change: Option<Revision>,
     encoder: Encoder,
     pace: Arc<Mutex<()>>,
     digest: Option<Arc<Digest>>,
@@ -95,6 +99,7 @@ impl Export {
                 lease_ids: leases.iter().map(|lease| lease.id).collect(),
                 unwritten_leases: leases,
                 listing,
+                unread_change: None,
                 encoder: Encoder::default(),
                 pace,
                 digest: None,
@@ -109,6 +114,15 @@ impl Export {
         self.header.users_written_at = users_written_at;
         let digest = Some(digest);
         Self { digest, ..self }
+    }
+
+    /// Turns the export into a client's snapshot with these users. With `has_last_deletes`, the deletes of the last
+    /// revision follow the keys.
+    pub fn for_client(mut self, accounts: Option<BackupAccounts>, has_last_deletes: bool) -> Self {
+        self.header.accounts = accounts;
+        let main = self.header.revision;
+        self.unread_change = has_last_deletes.then_some(Revision { main, sub: 0 });
+        self
     }
 
     pub fn header(&self) -> &BackupHeader {
@@ -133,13 +147,38 @@ impl Export {
     }
 
     pub fn is_done(&self) -> bool {
-        self.listing.is_done()
+        self.listing.is_done() && self.unread_change.is_none()
+    }
+
+    /// Reads the deletes in one chunk of the last revision's changes, from `first` on.
+    fn read_deletes(&mut self, first: Revision) -> Result<BackupChanges, BackupError> {
+        let view = self.pinned.view()?;
+        let past = PastRevisions::new(first.main, first.main).starting_at(first);
+        let (mut deletes, mut bytes) = (BackupChanges::default(), 0);
+        for change in past.changes(&view) {
+            let change = change?;
+            if bytes >= CHUNK_BYTES {
+                self.unread_change = Some(change.revision);
+                break;
+            }
+            let event = change.event(&view, false)?;
+            bytes += event.encoded_len();
+            if event.r#type() == EventType::Delete {
+                deletes.events.push(event);
+            }
+        }
+        Ok(deletes)
     }
 
     /// Reads the next part of the snapshot without encoding it. It blocks.
     pub fn next_part(&mut self) -> Result<Part, BackupError> {
         if !std::mem::replace(&mut self.is_begun, true) {
             return Ok(Part::Keyspace(self.header.clone()));
+        }
+        if self.listing.is_done()
+            && let Some(first) = self.unread_change.take()
+        {
+            return Ok(Part::Changes(self.read_deletes(first)?));
         }
         let mut records = BackupRecords::default();
         if self.unwritten_leases.is_empty() {

@@ -12,10 +12,18 @@ use tokio::sync::Mutex;
 
 use super::{BackupError, export::Export, paced};
 
+/// The format in which a client gets its snapshot.
+pub enum Format {
+    /// Holdfast's format.
+    Own,
+    /// Holdfast's format with the deletes of the last revision, which the client converts to etcd's.
+    ToConvert,
+    /// etcd's format.
+    Etcd(ForEtcd),
+}
+
 /// The extra inputs for a snapshot in etcd's format.
 pub struct ForEtcd {
-    /// The users and roles, which etcd's snapshot format stores with the keys.
-    pub accounts: BackupAccounts,
     /// The directory for the temporary file in which the keys are sorted.
     pub dir: PathBuf,
     /// The setting `storage.reserve_bytes`.
@@ -44,8 +52,13 @@ pub(super) enum Chunks {
 }
 
 impl Chunks {
-    pub fn new(export: Export, for_etcd: Option<ForEtcd>) -> Result<Self, BackupError> {
-        let Some(needs) = for_etcd else {
+    pub fn new(
+        export: Export,
+        accounts: Option<BackupAccounts>,
+        format: Format,
+    ) -> Result<Self, BackupError> {
+        let export = export.for_client(accounts, !matches!(format, Format::Own));
+        let Format::Etcd(needs) = format else {
             return Ok(Self::Own(Box::new(export)));
         };
         let writer = EtcdWriter::new(&needs.dir)?;
@@ -76,8 +89,8 @@ impl Chunks {
     fn sort_more(mut sorting: Box<(Export, EtcdWriter, ForEtcd)>) -> Result<Self, BackupError> {
         let (export, writer, needs) = &mut *sorting;
         if export.is_done() {
-            let (_, writer, needs) = *sorting;
-            return Ok(Self::Sorted(Box::new(writer.finish(&needs.accounts)?)));
+            let (_, writer, _) = *sorting;
+            return Ok(Self::Sorted(Box::new(writer.finish()?)));
         }
         needs.check_space()?;
         writer.add(export.next_part()?)?;

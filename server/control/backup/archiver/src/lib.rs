@@ -8,6 +8,7 @@
 //!                        │          └─ changes ─▶ changes ──┴─▶ archive
 //!                        └─ verify ◀──────────────────────────────┘
 //!   leader of `system` ─── catalog: users, settings, histories ─▶ archive
+//!   every node ─── witness: are the uploads of the others there? ◀─ archive
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
@@ -31,6 +32,7 @@ mod settings;
 mod target;
 mod timeline;
 mod verify;
+mod witness;
 mod writer;
 
 use std::{
@@ -51,6 +53,7 @@ use holdfast_consensus::{
     raft::{GroupId, NodeId},
 };
 use holdfast_mvcc as mvcc;
+use holdfast_proto::v1::BackupAccounts;
 use holdfast_store::state::StateError;
 use parking_lot::Mutex;
 use tokio::{
@@ -61,7 +64,7 @@ use tokio::{
 pub use holdfast_backup::encryption::Recipients;
 
 pub use self::catalog::{Leaders, accounts_of};
-pub use self::for_client::ForEtcd;
+pub use self::for_client::{ForEtcd, Format};
 pub use self::restore::{Begun, RestoreError};
 use self::{
     archiver::Archiver,
@@ -121,6 +124,8 @@ pub struct Backups {
     users_written_at: AtomicI64,
     /// Why this node, as the leader of `system`, cannot back up users and settings.
     catalog_warning: Mutex<Option<String>>,
+    /// Which upload of another node this node does not find in the archive.
+    missed_upload: Mutex<Option<String>>,
 }
 
 const LEFT_OUT: &str = "its leader has backup.to = none; give that node the setting of the others";
@@ -209,6 +214,7 @@ impl Backups {
             failures: AtomicU64::new(0),
             users_written_at: AtomicI64::new(0),
             catalog_warning: Mutex::default(),
+            missed_upload: Mutex::default(),
         }))
     }
 
@@ -217,7 +223,8 @@ impl Backups {
     pub async fn snapshot(
         &self,
         group: &Arc<Group>,
-        for_etcd: Option<ForEtcd>,
+        accounts: Option<BackupAccounts>,
+        format: Format,
     ) -> Result<
         (
             i64,
@@ -229,7 +236,7 @@ impl Backups {
         let place = place.map_err(|_| GroupError::Overloaded)?;
         let export = Export::begin(group, &self.registry, self.pace.clone()).await?;
         let revision = export.header().revision;
-        let chunks = blocking(move || Chunks::new(export, for_etcd)).await?;
+        let chunks = blocking(move || Chunks::new(export, accounts, format)).await?;
         let pace = self.pace.clone();
         // A separate task owns the export, so that its pinned revision is released even if the client stops reading.
         let (sender, pieces) = mpsc::channel(1);
@@ -301,11 +308,12 @@ impl Backups {
 
     /// Returns the problems that keep this node from writing backups, apart from the errors of single keyspaces.
     pub fn problems(&self) -> Vec<String> {
-        let problems = [self.targets.unreachable(), self.catalog_problem()];
+        let missed = self.missed_upload.lock().clone();
+        let problems = [self.targets.unreachable(), self.catalog_problem(), missed];
         problems.into_iter().flatten().collect()
     }
 
-    /// Returns the text of the marker file that this node finds in the backup directory.
+    /// Returns the text of the marker file that this node finds in the archive.
     pub fn archive_mark(&self) -> Option<String> {
         self.targets.mark()
     }
@@ -326,6 +334,7 @@ impl Backups {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.targets.warnings();
         warnings.extend(self.catalog_warning.lock().clone());
+        warnings.extend(self.missed_upload.lock().clone());
         warnings.extend(self.keyspaces.held_because());
         warnings
     }
@@ -397,6 +406,7 @@ impl Backups {
             tokio::select! {
                 _ = self.targets.run(node) => {}
                 _ = catalog::run(&self, node, &*leaders) => {}
+                _ = witness::run(&self, node, &*leaders) => {}
                 _ = kept::drop_when_due(&self.registry, &self.keyspaces, node) => {}
                 () = self.run_archivers() => {}
             }

@@ -83,5 +83,8 @@ pub const CATALOG_ADVANCE_IN_BUCKET_EVERY_MAX: Duration = Duration::from_secs(12
 /// In a bucket, the interval between catalog updates is at least the catalog's age divided by this, until it reaches
 /// [`CATALOG_ADVANCE_IN_BUCKET_EVERY_MAX`].
 pub const CATALOG_ADVANCE_AGE_FRACTION: u32 = 10;
-/// Timeout for reading the marker file of the backup directory. At the bound: the node reports it cannot write backups.
+/// Timeout for reading the marker file of the archive. At the bound: the node reports it cannot write backups.
 pub const BACKUP_PROBE_TIME_MAX: Duration = Duration::from_secs(20);
+/// How long a node may miss another node's upload in a shared directory, because NFS caches a listing for up to 60 s.
+/// Beyond: the node reports that it finds another archive.
+pub const BACKUP_LISTING_AGE_MAX: Duration = Duration::from_secs(65);

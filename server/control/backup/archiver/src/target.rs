@@ -117,19 +117,28 @@ impl Target {
         })
     }
 
-    /// Returns the text of a directory's marker file. A bucket has none: its name means the same on every node.
+    /// Returns the text of the archive's marker file. A bucket needs one too, because each node takes the address of
+    /// its store from its own environment.
     async fn mark(&self) -> Result<Option<String>, Error> {
         let archive = self.archive().await?;
-        if !archive.is_directory() {
-            return Ok(None);
+        if let Some(mark) = archive.read_mark().await? {
+            return Ok(Some(mark));
+        }
+        if self.is_bucket() {
+            archive.mark().await?;
         }
         archive.read_mark().await
+    }
+
+    /// Returns whether the archive is in a bucket, and not in a directory.
+    pub fn is_bucket(&self) -> bool {
+        self.location().starts_with("s3://")
     }
 
     async fn archive(&self) -> Result<Archive, Error> {
         let (to, is_own) = (self.location(), self.settings.is_own);
         let location: Location = to.parse()?;
-        if to.starts_with("s3://") {
+        if self.is_bucket() {
             let open = || Archive::open(&location, false);
             return self.bucket.get_or_try_init(open).await.cloned();
         }
@@ -168,7 +177,7 @@ struct State {
     warnings: Vec<String>,
     /// Why this node cannot open the backup location.
     unreachable: Option<String>,
-    /// The text of the marker file that this node last found in the backup directory.
+    /// The text of the marker file that this node last found in the archive.
     mark: Option<String>,
     /// Whether the cluster makes backups, but this node's own settings forbid them.
     is_left_out: bool,
@@ -316,24 +325,41 @@ impl Targets {
         }
     }
 
-    /// Opens the archive periodically, to report missing credentials or a missing directory before this node is a
-    /// leader. This also recreates the marker file of a shared directory.
+    /// Opens the archive periodically, to report missing credentials, a missing directory or another archive before
+    /// this node is a leader. This also recreates the marker file.
     async fn probe(&self) -> Infallible {
+        let mut pause = limits::BACKUP_RETRY_AFTER;
         loop {
-            let mut pause = limits::BACKUP_TICK;
-            if let Some(target) = self.current().filter(|it| it.settings.is_decided) {
-                let found = timeout(limits::BACKUP_PROBE_TIME_MAX, target.mark()).await;
-                let found =
-                    found.unwrap_or(Err(Error::Location("the store does not answer".into())));
-                pause = limits::BACKUP_RETRY_AFTER;
-                let mut state = self.state.lock();
-                state.unreachable = found
-                    .as_ref()
-                    .err()
-                    .map(|error| format!("it cannot write backups: {error}"));
-                state.mark = found.ok().flatten();
+            let Some(target) = self.current().filter(|it| it.settings.is_decided) else {
+                sleep(limits::BACKUP_TICK).await;
+                continue;
+            };
+            let found = timeout(limits::BACKUP_PROBE_TIME_MAX, target.mark()).await;
+            let found = found.unwrap_or(Err(Error::Location("the store does not answer".into())));
+            let is_current = || self.current().is_some_and(|it| Arc::ptr_eq(&it, &target));
+            if !is_current() {
+                continue;
             }
-            sleep(pause).await;
+            let is_steady = self.note_probe(found);
+            // Each request to a bucket costs money.
+            pause = if is_steady && target.is_bucket() {
+                (pause * 2).min(limits::BACKUP_CHECK_EVERY)
+            } else {
+                limits::BACKUP_RETRY_AFTER
+            };
+            let next_at = Instant::now() + pause;
+            while is_current() && Instant::now() < next_at {
+                sleep(limits::BACKUP_RETRY_AFTER).await;
+            }
         }
+    }
+
+    /// Records the result of a probe. Returns whether it has found the same mark as the last one.
+    fn note_probe(&self, found: Result<Option<String>, Error>) -> bool {
+        let mut state = self.state.lock();
+        let error = found.as_ref().err();
+        state.unreachable = error.map(|error| format!("it cannot write backups: {error}"));
+        let before = std::mem::replace(&mut state.mark, found.ok().flatten());
+        before.is_some() && before == state.mark
     }
 }

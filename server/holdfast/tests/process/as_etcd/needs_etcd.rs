@@ -5,7 +5,7 @@ mod directories;
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
-use holdfast_client::{Client, ErrorKind, KeyValue};
+use holdfast_client::{Client, ErrorKind, EventType, KeyValue};
 use holdfast_testing::program;
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
@@ -144,6 +144,46 @@ fn random_histories_are_equal_after_a_trip_through_etcd() {
                 state(&restored).await == expected,
                 "out of etcd, round {round}"
             );
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs etcd, etcdctl and etcdutl in PATH"]
+fn a_watch_in_etcd_gets_the_deletes_of_the_last_revision() {
+    run(async |_| {
+        let (workdir, machine) = (Workdir::new(), Machine::new("holdfast"));
+        let (dir, url) = (workdir.path(), &machine.client_url);
+        let _process = machine.start(dir, "");
+        let ours = machine.client().await;
+        let saves = [
+            "holdfastctl snapshot save --format etcd",
+            "etcdctl snapshot save",
+        ];
+        for (round, save) in saves.into_iter().enumerate() {
+            let lease = ours.lease_grant(600).await.unwrap().id;
+            // Together these keys fill several chunks of the snapshot.
+            let keys = Vec::from_iter((0..30).map(|it| format!("{it:020000}")));
+            for key in &keys {
+                ours.put(key.clone(), "").lease(lease).await.unwrap();
+            }
+            ours.lease_revoke(lease).await.unwrap();
+            let last = state(&ours).await.revision;
+            ours.compact(last).await.unwrap();
+            tool(dir, &format!("{save} out.db --endpoints {url}"));
+
+            let (etcd, _process) = etcd_from(dir, "out.db", &format!("etcd-{round}"));
+            let theirs = etcd.client().await;
+            assert_eq!(state(&theirs).await, state(&ours).await);
+            theirs.put("0-later", "").await.unwrap();
+            let watch = theirs.watch("0").prefix().start_revision(last);
+            let (mut watch, mut events) = (watch.await.unwrap(), Vec::new());
+            while events.is_empty() {
+                events = watch.message().await.unwrap().unwrap().events;
+            }
+            events.retain(|it| it.r#type() == EventType::Delete);
+            let deleted = Vec::from_iter(events.into_iter().map(|it| it.kv.unwrap().key));
+            assert!(deleted == keys, "{save}: {} deletes", deleted.len());
         }
     });
 }

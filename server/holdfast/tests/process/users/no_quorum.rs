@@ -8,7 +8,7 @@ use tokio::process::Command;
 
 use super::*;
 
-/// Saves a snapshot of node 1, both with the call that etcdctl uses and with the one that holdfastctl uses.
+/// Saves a snapshot of node 1. The call that etcdctl uses is refused, because it cannot accept a stale snapshot.
 async fn save(cluster: &Cluster, ann: &str) {
     let node = cluster.node(1);
     let client = Client::builder().endpoints([node.client_url()]);
@@ -16,14 +16,14 @@ async fn save(cluster: &Cluster, ann: &str) {
     let client = client.user("root", PASSWORD).connect().await.unwrap();
     let root = client.authenticate("root", PASSWORD).await.unwrap();
     let ask = |token| with_metadata(SnapshotRequest {}, &[(TOKEN, token)]);
-    let mut stream = succeeds(node.maintenance().snapshot(ask(&root))).await;
-    while stream.message().await.unwrap().is_some() {}
+    let refusal = fails(node.maintenance().snapshot(ask(&root))).await;
+    assert_eq!(refusal.code(), Code::Unavailable);
     let refusal = fails(node.maintenance().snapshot(ask(ann))).await;
     assert_eq!(refusal.code(), Code::PermissionDenied);
 
     let mut command = Command::new(program("holdfastctl"));
     let command = command.env_clear().current_dir(cluster.dir());
-    let line = "--user root:secret --timeout 3s -o json snapshot save --all backup --endpoints";
+    let line = "--user root:secret --timeout 3s -o json snapshot save --all --allow-stale backup --endpoints";
     let command = command.args(line.split(' ')).arg(node.client_url());
     let output = command.kill_on_drop(true).output().await.unwrap();
     let said = String::from_utf8_lossy(&output.stderr);

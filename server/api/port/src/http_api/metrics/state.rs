@@ -356,7 +356,7 @@ fn backups(families: &mut Families, context: &ServiceContext) {
         ["keyspace"],
         (health.chain(of_users)).map(|(name, is_healthy)| ([name.to_owned()], is_healthy.into())),
     );
-    let help = "Always 1. Nodes that share their backup directory have the same mark.";
+    let help = "Always 1. Nodes that reach the same archive have the same mark.";
     let mark = context.backups.archive_mark().map(|it| ([it], 1.0));
     families.gauges("holdfast_backup_archive_info", help, ["mark"], mark);
     if let Some(failures) = context.backups.failures() {

@@ -4,7 +4,7 @@
 //!   HISTORY/base-receipts/OBJECT_DIGEST_AGE_CHECKSUM      empty files; the name holds the data
 //!   HISTORY/change-receipts/OBJECT_DIGEST_AGE_CHECKSUM
 //!   HISTORY/writer, and those of `notes.rs`               notes: one line each, overwritten in place
-//!   holdfast-archive                                      marks the directory as an archive
+//!   holdfast-archive                                      tells this archive from others
 //! ```
 //!
 //! - A receipt is written before its object appears. So an object without one comes from an older version.

@@ -3,7 +3,8 @@ use std::io;
 use holdfast_proto::{
     authpb::Permission,
     etcdserverpb::KeyspacePermission,
-    v1::{BackupAccounts, BackupHeader, BackupRecords, backup_accounts},
+    mvccpb::Event,
+    v1::{BackupAccounts, BackupChanges, BackupHeader, BackupRecords, backup_accounts},
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -144,11 +145,18 @@ fn random_keyspace(rng: &mut StdRng, count: i64) -> (BackupHeader, BackupRecords
     (header, BackupRecords { keys, leases })
 }
 
-fn written(header: &BackupHeader, records: &BackupRecords, accounts: &BackupAccounts) -> Vec<u8> {
+fn written(header: &BackupHeader, records: &BackupRecords, deleted: &[&'static str]) -> Vec<u8> {
     let mut writer = EtcdWriter::with_runs_of(&std::env::temp_dir(), 50_000).unwrap();
     writer.add(Part::Keyspace(header.clone())).unwrap();
     writer.add(Part::Records(records.clone())).unwrap();
-    let (mut chunks, mut bytes) = (writer.finish(accounts).unwrap(), Vec::new());
+    let mut deletes = BackupChanges::default();
+    for key in deleted {
+        let mut event = Event::default();
+        event.kv.get_or_insert_default().key = (*key).into();
+        deletes.events.push(event);
+    }
+    writer.add(Part::Changes(deletes)).unwrap();
+    let (mut chunks, mut bytes) = (writer.finish().unwrap(), Vec::new());
     while !chunks.is_done() {
         bytes.extend_from_slice(&chunks.next_chunk().unwrap());
     }
@@ -157,12 +165,13 @@ fn written(header: &BackupHeader, records: &BackupRecords, accounts: &BackupAcco
 }
 
 #[test]
-fn a_written_snapshot_has_every_key_once_in_the_order_of_revisions() {
+fn a_written_snapshot_has_every_key_and_the_last_deletes_in_the_order_of_revisions() {
     let mut rng = StdRng::seed_from_u64(1);
     // These key counts cross the sizes at which the B+ tree gets its second branch page, and its third level.
     for count in [0, 1, 2, 40_000].into_iter().chain((180..400).step_by(3)) {
         let (header, records) = random_keyspace(&mut rng, count);
-        let bytes = written(&header, &records, &BackupAccounts::default());
+        let deleted = &["a", "key-", "z"][..rng.random_range(0..=3)];
+        let bytes = written(&header, &records, deleted);
         let (file, length) = (&bytes[..], bytes.len() as u64);
         let snapshot = Snapshot::open(file, length).unwrap();
         assert_eq!(snapshot.revision, header.revision);
@@ -176,14 +185,19 @@ fn a_written_snapshot_has_every_key_once_in_the_order_of_revisions() {
         }
         assert!(keys == records.keys, "with {count} keys");
 
-        let mut last = Bytes::new();
+        let (mut last, mut tombstones) = (Bytes::new(), Vec::new());
         let database = Database::open(&file, length).unwrap();
         let walked = database.walk_bucket("key", |entry| {
             assert!(last < entry.key, "{last:?} is before {:?}", entry.key);
+            if entry.key[REVISION_BYTES..] == *b"t" {
+                assert_eq!(main_revision(&entry.key)?, header.revision);
+                tombstones.push(KeyValue::decode(entry.value).unwrap().key);
+            }
             last = entry.key;
             Ok(())
         });
         assert!(walked.unwrap());
+        assert_eq!(tombstones, deleted);
         assert_eq!(main_revision(&last).unwrap(), header.revision);
     }
 }
@@ -215,8 +229,9 @@ fn a_role_keeps_only_its_permissions_in_the_saved_keyspace() {
             rights: Vec::new(),
         }],
     };
-    let (header, records) = random_keyspace(&mut StdRng::seed_from_u64(1), 1);
-    let bytes = written(&header, &records, &accounts);
+    let (mut header, records) = random_keyspace(&mut StdRng::seed_from_u64(1), 1);
+    header.accounts = Some(accounts);
+    let bytes = written(&header, &records, &[]);
     let read = Snapshot::open(&bytes[..], bytes.len() as u64)
         .unwrap()
         .accounts;

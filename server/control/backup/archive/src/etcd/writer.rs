@@ -7,6 +7,8 @@
 //!
 //! The result is a store that was compacted at the snapshot's revision. It can be streamed, and the memory does not grow
 //! with the keys.
+//!
+//! etcd lets a watch start at the compacted revision. So the deletes of that revision are written too, as tombstones.
 
 use std::{collections::BTreeMap, io, path::Path};
 
@@ -22,6 +24,9 @@ use ring::digest::{Context, SHA256};
 
 use super::{bbolt::Builder, by_revision::Sorter};
 use crate::{Contents, Error, format::Part, limits};
+
+/// Stands for the revision of a tombstone during the sort, and puts it after all keys.
+const TOMBSTONE: i64 = i64::MAX;
 
 /// Collects the parts of one keyspace's snapshot.
 pub struct EtcdWriter {
@@ -57,7 +62,7 @@ impl EtcdWriter {
         })
     }
 
-    /// Adds the next part of the snapshot. It blocks.
+    /// Adds the next part of the snapshot. Changes are the deletes of its last revision. It blocks.
     pub fn add(&mut self, part: Part) -> Result<(), Error> {
         let is_first = self.contents.header == BackupHeader::default();
         match part {
@@ -72,6 +77,16 @@ impl EtcdWriter {
                     .extend(leases.map(|it| (it.id.cast_unsigned(), *it)));
                 self.contents.add(records, &mut self.previous)?;
             }
+            Part::Changes(deletes) if !is_first => {
+                for kv in deletes.events.into_iter().filter_map(|it| it.kv) {
+                    let tombstone = KeyValue {
+                        key: kv.key,
+                        ..KeyValue::default()
+                    };
+                    self.keys.add(TOMBSTONE, tombstone.encode_to_vec())?;
+                    self.newest_revision = self.contents.header.revision;
+                }
+            }
             _ => return Err(Error::damaged("its frames are not those of one keyspace")),
         }
         Ok(())
@@ -82,8 +97,10 @@ impl EtcdWriter {
         &self.contents
     }
 
-    /// Returns the bytes of the snapshot, with these users. Their roles keep only the permissions in this keyspace.
-    pub fn finish(mut self, accounts: &BackupAccounts) -> Result<EtcdBytes, Error> {
+    /// Returns the bytes of the snapshot, with the users of its header. Their roles keep only the permissions in this
+    /// keyspace.
+    pub fn finish(mut self) -> Result<EtcdBytes, Error> {
+        let accounts = &self.contents.header.accounts.take().unwrap_or_default();
         let mut pass = || {
             let (steps, builder) = (self.steps(accounts)?, Builder::default());
             Ok::<_, Error>(Pass { steps, builder })
@@ -122,12 +139,17 @@ impl EtcdWriter {
 
         // `etcdutl` takes the revision from the last record. So add an empty record, as its `--bump-revision` does.
         let marker = (self.newest_revision < *revision).then(|| Ok((*revision, Vec::new())));
-        let mut last = (0, 0);
+        let (mut last, revision) = ((0, 0), *revision);
         let keys = self.keys.sorted()?.chain(marker).map(move |record| {
-            let (main, value) = record?;
+            let (sorted_by, value) = record?;
+            let main = sorted_by.min(revision);
             let sub = if main == last.0 { last.1 + 1 } else { 0 };
             last = (main, sub);
-            Ok(Step::Entry(revision_key(main, sub), value.into()))
+            let mut key = revision_key(main, sub);
+            if sorted_by == TOMBSTONE {
+                key = [&key[..], b"t"].concat().into();
+            }
+            Ok(Step::Entry(key, value.into()))
         });
         let keys = keys.chain([Ok(Step::EndOf("key"))]);
 
@@ -140,7 +162,7 @@ impl EtcdWriter {
             )
         });
         let compacted = ["finishedCompactRev", "scheduledCompactRev"];
-        let compacted = compacted.map(|key| (key.into(), revision_key(*revision, 0)));
+        let compacted = compacted.map(|key| (key.into(), revision_key(revision, 0)));
         let after_keys = bucket("lease", leases)
             .chain(bucket("members", []))
             .chain(bucket("members_removed", []))
