@@ -13,6 +13,7 @@ mod manifests;
 mod needs_etcd;
 mod needs_s3;
 mod old_formats;
+mod old_operations;
 mod other_store;
 mod overrides;
 mod plans;
