@@ -34,7 +34,7 @@ pub struct ProxyArgs {
     /// The keyspace of each call that selects none
     #[arg(long, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
     keyspace: Option<String>,
-    /// Domains whose subdomains select a keyspace, as on a node
+    /// Domains whose subdomains select a keyspace, besides those of the nodes
     #[arg(
         long,
         default_value = "localhost",

@@ -43,13 +43,17 @@ pub struct ClusterService {
 }
 
 impl ClusterService {
-    fn members(&self) -> Vec<Member> {
+    fn members<T>(&self, request: &Request<T>) -> Vec<Member> {
         let roster = self.registry.members.now();
         let members = roster
             .members
             .iter()
             .filter(|member| self.is_listed(member));
-        members.map(as_in_etcd).collect()
+        let mut members = Vec::from_iter(members.map(as_in_etcd));
+        for url in members.iter_mut().flat_map(|it| &mut it.client_ur_ls) {
+            *url = self.replicas.listed_url(request, url);
+        }
+        members
     }
 
     fn is_listed(&self, member: &v1::Member) -> bool {
@@ -74,7 +78,7 @@ impl Cluster for ClusterService {
         if Caller::of(request.extensions()).unverified.is_some() {
             // Send no header, because the caller's keyspace is unknown. If Patroni saw the higher term of another
             // keyspace, it would discard the answers of its own keyspace.
-            let members = self.members().into_iter().map(|member| Member {
+            let members = self.members(&request).into_iter().map(|member| Member {
                 client_ur_ls: member.client_ur_ls,
                 ..Member::default()
             });
@@ -115,7 +119,7 @@ impl Cluster for ClusterService {
         Ok(Response::new(MemberListResponse {
             // As in etcd, the header of a member list has no revision.
             header: Some(self.replicas.header(0, term)),
-            members: self.members(),
+            members: self.members(&request),
         }))
     }
 
@@ -142,7 +146,7 @@ impl Cluster for ClusterService {
         Ok(Response::new(MemberAddResponse {
             member: Some(as_in_etcd(&added.map_err(refused)?)),
             header: self.header(&request).await,
-            members: self.members(),
+            members: self.members(&request),
         }))
     }
 
@@ -173,7 +177,7 @@ impl Cluster for ClusterService {
         }
         Ok(Response::new(MemberRemoveResponse {
             header,
-            members: self.members(),
+            members: self.members(&request),
         }))
     }
 
@@ -194,7 +198,7 @@ impl Cluster for ClusterService {
         updated.await.map_err(refused)?;
         Ok(Response::new(MemberUpdateResponse {
             header: self.header(&request).await,
-            members: self.members(),
+            members: self.members(&request),
         }))
     }
 
@@ -210,7 +214,7 @@ impl Cluster for ClusterService {
         promoted.await.map_err(refused)?;
         Ok(Response::new(MemberPromoteResponse {
             header: self.header(&request).await,
-            members: self.members(),
+            members: self.members(&request),
         }))
     }
 }

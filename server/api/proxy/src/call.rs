@@ -10,7 +10,7 @@ use holdfast_net::timeout::parse_timeout;
 use holdfast_proto::{
     codec::MessageCodec,
     framing::{PREFIX_BYTES, framed},
-    metadata::{HAS_LEADER, KEYSPACE, TIMEOUT, keyspace_of_host},
+    metadata::{HAS_LEADER, KEYSPACE, TIMEOUT},
     repeat::Content,
 };
 use holdfast_rpcs::Rpc;
@@ -31,7 +31,7 @@ use tonic::{
     codec::{Codec, CompressionEncoding},
 };
 
-use crate::{limits, metrics::Metrics, settings::Address};
+use crate::{domains::Domains, limits, metrics::Metrics, settings::Address};
 
 /// The header that names the compression of a call's messages.
 const ENCODING: &str = "grpc-encoding";
@@ -47,7 +47,7 @@ pub(crate) struct Context {
     pub(crate) address: Address,
     pub(crate) has_tls: bool,
     pub(crate) usual_keyspace: Option<HeaderValue>,
-    pub(crate) keyspace_domains: Vec<String>,
+    pub(crate) domains: Domains,
     /// The memory for request bodies, which are kept for retries until their calls end.
     pub(crate) bodies: Budget,
     pub(crate) metrics: Metrics,
@@ -71,16 +71,20 @@ impl Context {
     }
 
     /// Returns the keyspace from the request's metadata, or else its host name, or else the proxy's default keyspace.
-    /// The proxy must resolve this, because a node does not see the host name that the application used.
-    pub(crate) fn keyspace(&self, head: &Parts) -> Option<HeaderValue> {
+    pub(crate) async fn keyspace(
+        &self,
+        head: &Parts,
+        patience: Patience,
+    ) -> Result<Option<HeaderValue>, Status> {
         if let Some(name) = head.headers.get(KEYSPACE) {
-            return Some(name.clone());
+            return Ok(Some(name.clone()));
         }
-        let of_host = authority(head).and_then(|authority| {
-            let name = keyspace_of_host(authority.host(), &self.keyspace_domains)?;
-            HeaderValue::from_str(name).ok()
-        });
-        of_host.or_else(|| self.usual_keyspace.clone())
+        let used = authority(head);
+        let host = used.as_ref().map_or("", Authority::host);
+        let of_host = self.domains.keyspace(host, &self.relay, patience).await?;
+        let of_host =
+            of_host.map(|name| HeaderValue::from_str(name).expect("a host name is visible ASCII"));
+        Ok(of_host.or_else(|| self.usual_keyspace.clone()))
     }
 }
 
@@ -102,10 +106,7 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn new(context: Arc<Context>, request: Request<Body>) -> Self {
-        let (mut head, body) = request.into_parts();
-        if let Some(name) = context.keyspace(&head) {
-            head.headers.insert(KEYSPACE, name);
-        }
+        let (head, body) = request.into_parts();
         let timeout = head.headers.get(TIMEOUT).and_then(|it| it.to_str().ok());
         let timeout = timeout.and_then(parse_timeout);
         Self {
@@ -116,6 +117,15 @@ impl Call {
             head,
             body,
         }
+    }
+
+    /// Puts the name of the call's keyspace into its metadata, unless its user's default applies.
+    pub(crate) async fn select_keyspace(&mut self) -> Result<(), Status> {
+        let patience = self.patience();
+        if let Some(name) = self.context.keyspace(&self.head, patience).await? {
+            self.head.headers.insert(KEYSPACE, name);
+        }
+        Ok(())
     }
 
     /// Returns the metadata to send to the node.

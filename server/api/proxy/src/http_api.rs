@@ -10,11 +10,13 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use holdfast_client::relay::Patience;
 use holdfast_gateway::{Bounds, Conversion, Gateway, JSON, TEXT, whole};
 use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::KEYSPACE};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
 use prost_reflect::DescriptorPool;
+use tokio::time::Instant;
 use tonic::{Status, body::Body};
 
 use crate::{
@@ -85,19 +87,24 @@ impl HttpApi {
         whole(StatusCode::SERVICE_UNAVAILABLE, TEXT, why)
     }
 
-    async fn ask_nodes(&self, head: &Parts) -> Response<Body> {
-        let mut headers = HeaderMap::new();
-        headers.extend(
-            self.context
-                .keyspace(head)
-                .map(|name| (header::HeaderName::from_static(KEYSPACE), name)),
-        );
-        let answer = if self.context.is_own(head) {
-            None
-        } else {
-            self.context.relay.fetch(&head.uri, &headers).await
+    /// Returns the response of a node, or `None` if no node answers.
+    async fn fetch(&self, head: &Parts) -> Option<Response<Body>> {
+        if self.context.is_own(head) {
+            return None;
+        }
+        let patience = Patience {
+            deadline: Some(Instant::now() + limits::RETRY_TIME_WITH_LEADER_MAX),
+            retry_for: None,
         };
-        let Some(mut response) = answer else {
+        let mut headers = HeaderMap::new();
+        if let Some(name) = self.context.keyspace(head, patience).await.ok()? {
+            headers.insert(KEYSPACE, name);
+        }
+        self.context.relay.fetch(&head.uri, &headers).await
+    }
+
+    async fn ask_nodes(&self, head: &Parts) -> Response<Body> {
+        let Some(mut response) = self.fetch(head).await else {
             let body = r#"{"health":"false","reason":"the proxy reaches no node"}"#;
             return whole(StatusCode::SERVICE_UNAVAILABLE, JSON, body);
         };

@@ -12,6 +12,7 @@
 //! The proxy stores nothing and checks no permission. The nodes see each caller's token and keyspace.
 
 mod call;
+mod domains;
 mod http_api;
 mod keep_alive;
 mod limits;

@@ -20,6 +20,10 @@ pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(100);
 pub(crate) const RETRY_TIME_MAX: Duration = Duration::from_secs(7);
 /// Like `RETRY_TIME_MAX`, for a call with the metadata `hasleader`. Its caller wants to learn soon of a lost quorum.
 pub(crate) const RETRY_TIME_WITH_LEADER_MAX: Duration = Duration::from_secs(3);
+/// Age of the nodes' keyspace domains. At the bound: the next call that depends on them asks a node again.
+pub(crate) const DOMAINS_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a call waits while known domains are asked for again. At the bound: it uses the known ones.
+pub(crate) const DOMAINS_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a proxy that stops waits for the running calls. At the bound: their connections are closed.
 pub(crate) const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 

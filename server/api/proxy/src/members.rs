@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) async fn list(mut call: Call) -> Reply {
     let request: MemberListRequest = call.message().await?;
-    let urls = vec![own_url(&call)];
+    let urls = vec![own_url(&call)?];
     let mut list = match call.ask(Rpc::ClusterMemberList, &request).await {
         // A node's JSON gateway lists addresses to any caller, because Patroni 4.0.6 lists the members before it signs
         // in.
@@ -43,7 +43,7 @@ pub(crate) async fn nodes(mut call: Call) -> Reply {
     let request: NodesRequest = call.message().await?;
     let mut list: NodesResponse = call.ask(Rpc::AdminNodes, &request).await?;
     for node in &mut list.nodes {
-        node.client_url = own_url(&call);
+        node.client_url = own_url(&call)?;
     }
     reply(&list)
 }
@@ -54,22 +54,25 @@ fn lacks_user(status: &Status) -> bool {
 
 /// Returns the proxy's URL with the host name that the caller used. That name may select a keyspace, or may have to
 /// match a certificate.
-fn own_url(call: &Call) -> String {
+fn own_url(call: &Call) -> Result<String, Status> {
     let address = match &call.context.address {
         Address::Tcp(address) => address,
-        Address::Unix(path) => return format!("unix://{}", path.display()),
+        Address::Unix(path) => return Ok(format!("unix://{}", path.display())),
     };
-    let scheme = if call.context.has_tls {
-        "https"
+    let (scheme, usual_port) = if call.context.has_tls {
+        ("https", 443)
     } else {
-        "http"
+        ("http", 80)
     };
-    let named = authority(&call.head);
-    match named
-        .as_ref()
-        .and_then(|it| Some((it.host(), it.port_u16()?)))
-    {
-        Some((host, port)) => format!("{scheme}://{host}:{port}"),
-        None => format!("{scheme}://{address}"),
+    match authority(&call.head) {
+        Some(used) => {
+            // etcd's Go client needs the port, even if it is the usual one.
+            let port = used.port_u16().unwrap_or(usual_port);
+            Ok(format!("{scheme}://{}:{port}", used.host()))
+        }
+        None if address.ip().is_unspecified() => Err(Status::invalid_argument(
+            "holdfast: the proxy listens on all addresses, so it needs the header Host to list its own",
+        )),
+        None => Ok(format!("{scheme}://{address}")),
     }
 }

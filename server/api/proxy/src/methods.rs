@@ -40,7 +40,8 @@ fn treatment(path: &str) -> Proxy {
 }
 
 /// Passes a call to its handler. Futures of rare methods are boxed, so that they do not enlarge every call's future.
-async fn route(call: Call) -> Reply {
+async fn route(mut call: Call) -> Reply {
+    call.select_keyspace().await?;
     match treatment(call.head.uri.path()) {
         Proxy::Unary => unary(call).await,
         Proxy::Download => download(call).boxed().await,

@@ -21,6 +21,7 @@ use tonic::body::Body;
 
 use crate::{
     call::{Call, Context},
+    domains::Domains,
     http_api::HttpApi,
     limits,
     listen::{Listener, Socket},
@@ -63,7 +64,7 @@ impl Server {
             address: listener.address.clone(),
             has_tls: tls.clients.is_required(),
             usual_keyspace: settings.keyspace,
-            keyspace_domains: settings.keyspace_domains,
+            domains: Domains::new(settings.keyspace_domains),
             bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
             metrics: Metrics::new().expect("the names of the metrics are valid"),
             stopping: watch::Sender::new(false),

@@ -67,7 +67,7 @@ pub struct Settings {
     pub zone: Option<String>,
     /// The keyspace for calls that do not select one.
     pub keyspace: Option<http::HeaderValue>,
-    /// Domains whose direct subdomains name keyspaces.
+    /// Domains whose direct subdomains name keyspaces, besides those of the nodes.
     pub keyspace_domains: Vec<String>,
 }
 

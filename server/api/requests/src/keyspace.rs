@@ -135,6 +135,22 @@ impl Replicas {
         }
     }
 
+    /// Returns the client URL of a member, as a list in the answer to `request` shows it. Many clients replace their
+    /// endpoints with that list. So if a host name selects the request's keyspace, the URL selects it too.
+    pub fn listed_url<T>(&self, request: &Request<T>, url: &str) -> String {
+        let node = &self.config.node;
+        let authority = request.extensions().get::<Authority>();
+        let authority = authority.filter(|_| !request.metadata().contains_key(KEYSPACE));
+        let in_keyspace = authority.and_then(|authority| {
+            let roster = self.registry.members.now();
+            let own = roster
+                .member(node.id)
+                .and_then(|it| it.reported_client_url());
+            authority.url_of(url, own.unwrap_or_default(), &node.keyspace_domains)
+        });
+        in_keyspace.unwrap_or_else(|| url.to_owned())
+    }
+
     /// Returns the keyspace name of an HTTP request that has not reached a service yet. Returns an empty string if the
     /// name is refused.
     pub fn named_by<B>(&self, request: &mut http::Request<B>) -> Option<String> {

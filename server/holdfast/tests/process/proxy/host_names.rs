@@ -1,11 +1,15 @@
 //! If an endpoint's host name selects a keyspace, the proxy and the client library use that keyspace on every node.
 
+use std::net::SocketAddr;
+
 use holdfast_client::Client;
 use holdfast_testing::ports::free_address;
+use serde_json::{Value, json};
 
 use super::{Proxy, security::add_files};
 use crate::{
     harness::{Cluster, PATIENCE, run},
+    http::client::Http,
     tls::secure_cluster,
     users::enable,
 };
@@ -82,6 +86,53 @@ fn the_variable_selects_the_keyspace_of_calls_that_name_none() {
             let found = client.keyspace(keyspace).unwrap().get("key").await.unwrap();
             assert_eq!(found.count, count, "{keyspace}");
         }
+    });
+}
+
+/// Sends a JSON request to `address`, as a client that knows this address as `host`.
+async fn post(address: SocketAddr, host: &str, path: &str, body: Value) -> Value {
+    let mut http = Http::to(address).await.unwrap();
+    http.extra = format!("Host: {host}\r\n").leak();
+    http.ok(path, body).await
+}
+
+#[test]
+fn a_client_that_follows_the_member_list_stays_in_its_keyspace_on_a_node_and_on_a_proxy() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |config| {
+            config.node.keyspace_domains = vec!["kv.test".to_owned()];
+        })
+        .await;
+        let admin = cluster.client(1).await;
+        let created = admin.create_keyspace("orders", Default::default());
+        created.await.unwrap();
+        let (node, proxy) = (
+            cluster.node(1).config.node.client_addr,
+            Proxy::start(&cluster),
+        );
+        for address in [node, proxy.address] {
+            let with_port = format!("orders.kv.test:{}", address.port());
+            for (used, listed) in [
+                (&*with_port, &*with_port),
+                ("orders.kv.test", "orders.kv.test:80"),
+            ] {
+                let list = post(address, used, "/v3/cluster/member/list", json!({})).await;
+                let urls = &list["members"][0]["clientURLs"];
+                assert_eq!(*urls, json!([format!("http://{listed}")]));
+                // `a` in base64.
+                post(address, listed, "/v3/kv/put", json!({"key": "YQ=="})).await;
+            }
+        }
+        let orders = admin.keyspace("orders").unwrap();
+        assert_eq!(orders.get("a").first().await.unwrap().unwrap().version, 4);
+        post(
+            proxy.address,
+            "proxy.test",
+            "/v3/kv/put",
+            json!({"key": "YQ=="}),
+        )
+        .await;
+        assert_eq!(admin.get("a").first().await.unwrap().unwrap().version, 1);
     });
 }
 
