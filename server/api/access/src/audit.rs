@@ -4,12 +4,14 @@
 //!   Entry ─ rules ─▶ line ─▶ bounded queue ─▶ thread ─▶ file or standard output
 //! ```
 //!
-//! A request can be refused before its keys are parsed. The rules then assume that it could have had any key, so that
-//! no refusal is missed.
+//! A line records effects: the object that the request acted on, the branch that ran, and the revision. The rules match
+//! that object. A request can be refused before its message is parsed. The rules then assume that it could have named
+//! any object, so that no refusal is missed.
 //!
 //! An entry has no field for a value, a password or a token. A request never waits for the log: lines that do not fit
 //! into the queue are dropped, and the log says how many.
 
+mod effects;
 mod writer;
 
 use std::{fmt::Write, io, sync::Arc, time::SystemTime};
@@ -17,7 +19,7 @@ use std::{fmt::Write, io, sync::Arc, time::SystemTime};
 use holdfast_config::{AuditConfig, AuditKind, AuditRule};
 use serde::Serialize;
 
-use self::writer::Writer;
+use self::{effects::Effects, writer::Writer};
 use crate::{Mode, Use, limits};
 
 /// The audit record of one request.
@@ -31,8 +33,12 @@ pub struct Entry {
     pub kind: AuditKind,
     /// The service and the method, such as `KV/Put`.
     pub method: &'static str,
-    /// The keyspace that the request names.
-    pub keyspace: String,
+    /// The keyspace that the request acts on. `None` if it acts on the whole cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace: Option<String>,
+    /// True until the message is parsed, if the message names the keyspace.
+    #[serde(skip)]
+    pub keyspace_unknown: bool,
     /// The subject of the request, if it is a user, a role, a lease, a member or a keyspace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
@@ -40,15 +46,17 @@ pub struct Entry {
     keys: Vec<Keys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     more_keys: Option<usize>,
+    #[serde(flatten)]
+    effects: Effects,
     /// For each rule with a prefix, by index: whether any key was inside the prefix, and whether any key was outside.
     #[serde(skip)]
     matches: Vec<(bool, bool)>,
     /// True if the request is audited as a write only when it writes one of its keys, as a transaction is.
     #[serde(skip)]
     pub may_write: bool,
-    /// Whether the request failed before any of its keys was recorded.
+    /// Whether the request can concern any key: it acts on a whole keyspace, or failed before its keys were recorded.
     #[serde(skip)]
-    keys_unknown: bool,
+    pub keys_unknown: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -69,21 +77,29 @@ struct Line<'a> {
 }
 
 impl Entry {
-    /// Creates an entry without a user and without keys.
-    pub fn new(kind: AuditKind, method: &'static str, keyspace: &str, from: String) -> Self {
+    /// Creates an entry without a user, a keyspace and keys.
+    pub fn new(kind: AuditKind, method: &'static str, from: String) -> Self {
         Self {
             user: None,
             from,
             kind,
             method,
-            keyspace: text(keyspace.as_bytes()),
+            keyspace: None,
+            keyspace_unknown: false,
             about: None,
             keys: Vec::new(),
             more_keys: None,
+            effects: Effects::default(),
             matches: Vec::new(),
             may_write: false,
             keys_unknown: false,
         }
+    }
+
+    /// Records the keyspace that the request acts on, or that it acts on none.
+    pub fn acts_on(&mut self, keyspace: Option<&str>) {
+        self.keyspace = keyspace.map(|name| text(name.as_bytes()));
+        self.keyspace_unknown = false;
     }
 }
 
@@ -174,9 +190,12 @@ impl AuditLog {
         let matches = |(at, rule): &(usize, &AuditRule)| {
             let without_keys = (entry.keys_unknown, entry.keys_unknown);
             let (any_inside, any_outside) = entry.matches.get(*at).copied().unwrap_or(without_keys);
+            let is_of = |keyspace: &String| {
+                entry.keyspace.as_ref() == Some(keyspace) || (entry.keyspace_unknown && rule.logs)
+            };
             (rule.kinds.is_empty() || rule.kinds.contains(&entry.kind))
                 && (rule.user.is_none() || rule.user.as_deref() == entry.user.as_deref())
-                && (rule.keyspace.as_ref()).is_none_or(|keyspace| *keyspace == entry.keyspace)
+                && rule.keyspace.as_ref().is_none_or(is_of)
                 && (rule.prefix.is_none() || any_inside && (rule.logs || !any_outside))
         };
         let rule = self.rules.iter().enumerate().find(matches);

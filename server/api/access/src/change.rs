@@ -4,14 +4,14 @@ use std::fmt;
 
 use bytes::Bytes;
 use holdfast_proto::{
-    authpb::Permission,
+    authpb::{Permission, permission::Type},
     etcdserverpb::KeyspacePermission,
     registry::{PolicyRecord, RoleRecord, UserRecord},
     v1::{Right, RightKind},
 };
 use prost::Message;
 
-use crate::{ROOT, Refusal, limits};
+use crate::{Mode, ROOT, Refusal, Use, UsesKeys, limits};
 
 /// One change of the auth policy: its users, roles or settings.
 #[derive(Clone, Debug)]
@@ -152,6 +152,18 @@ impl Change {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the keyspace that the change names, if it names one.
+    pub fn keyspace(&self) -> Option<&str> {
+        let name = match self {
+            Self::SetDefaultKeyspace { keyspace, .. }
+            | Self::GrantPermission { keyspace, .. }
+            | Self::RevokePermission { keyspace, .. } => keyspace,
+            Self::GrantRight { right, .. } | Self::RevokeRight { right, .. } => &right.keyspace,
+            _ => return None,
+        };
+        (!name.is_empty()).then_some(name)
     }
 
     fn adds(&self) -> bool {
@@ -332,6 +344,27 @@ impl Change {
         }
         record.revision = next;
         Ok(())
+    }
+}
+
+/// Visits the keys of a permission that the change grants or revokes.
+impl UsesKeys for Change {
+    fn uses<'a>(&'a self, visit: &mut dyn FnMut(Use<'a>)) {
+        let (kind, key, end) = match self {
+            Self::GrantPermission { permission, .. } => (
+                permission.perm_type(),
+                &permission.key,
+                &permission.range_end,
+            ),
+            Self::RevokePermission { key, end, .. } => (Type::Readwrite, key, end),
+            _ => return,
+        };
+        if kind != Type::Write {
+            visit(Use::new(Mode::Read, key, end));
+        }
+        if kind != Type::Read {
+            visit(Use::new(Mode::Write, key, end));
+        }
     }
 }
 

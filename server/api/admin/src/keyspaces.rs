@@ -130,8 +130,7 @@ impl Keyspaces for KeyspacesService {
         &self,
         request: Request<CreateKeyspaceRequest>,
     ) -> Reply<CreateKeyspaceResponse> {
-        Caller::of(request.extensions())
-            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        Caller::of(request.extensions()).is_about_keyspace(&request.get_ref().name);
         let deadline = deadline::of_step(request.metadata());
         let request = request.into_inner();
         let settings = request.settings.unwrap_or_default();
@@ -180,6 +179,7 @@ impl Keyspaces for KeyspacesService {
         &self,
         request: Request<DescribeKeyspaceRequest>,
     ) -> Reply<DescribeKeyspaceResponse> {
+        Caller::of(request.extensions()).is_about_keyspace(&request.get_ref().name);
         let deadline = deadline::of_step(request.metadata());
         let name = request.into_inner().name;
         name::check(&name).map_err(bad_argument)?;
@@ -201,8 +201,7 @@ impl Keyspaces for KeyspacesService {
     }
 
     async fn alter(&self, request: Request<AlterKeyspaceRequest>) -> Reply<AlterKeyspaceResponse> {
-        Caller::of(request.extensions())
-            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        Caller::of(request.extensions()).is_about_keyspace(&request.get_ref().name);
         let deadline = deadline::of_step(request.metadata());
         let request = request.into_inner();
         let given = request.settings.unwrap_or_default();
@@ -228,8 +227,7 @@ impl Keyspaces for KeyspacesService {
     }
 
     async fn drop(&self, request: Request<DropKeyspaceRequest>) -> Reply<DropKeyspaceResponse> {
-        Caller::of(request.extensions())
-            .is_about(format_args!("keyspace {}", request.get_ref().name));
+        Caller::of(request.extensions()).is_about_keyspace(&request.get_ref().name);
         let deadline = deadline::of_step(request.metadata());
         let DropKeyspaceRequest {
             name,

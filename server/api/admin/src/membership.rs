@@ -205,6 +205,7 @@ impl Membership for MembershipService {
         request: Request<EnableFeatureRequest>,
     ) -> Reply<EnableFeatureResponse> {
         let (name, mut names) = (&request.get_ref().name, features::names());
+        Caller::of(request.extensions()).is_about(format_args!("feature {name}"));
         let Some(at) = names.iter().position(|known| known == name) else {
             return Err(status::bad_argument(format_args!(
                 "there is no such feature; there are: {}",

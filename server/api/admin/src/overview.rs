@@ -7,7 +7,9 @@ use std::{
 };
 
 use futures_util::Stream;
-use holdfast_api_requests::{deadline, hand_over::hand_over, keyspace::Replicas, status::Reply};
+use holdfast_api_requests::{
+    caller::Caller, deadline, hand_over::hand_over, keyspace::Replicas, status::Reply,
+};
 use holdfast_config::Config;
 use holdfast_consensus::{
     group::Group,
@@ -290,11 +292,13 @@ impl Admin for AdminService {
     ) -> Reply<TransferLeaderResponse> {
         let deadline = deadline::of_step(request.metadata());
         let headers = request.metadata().clone().into_headers();
+        let caller = Caller::of(request.extensions()).clone();
         let request = request.into_inner();
         let name = match request.keyspace.as_str() {
             "" => holdfast_keyspace::DEFAULT,
             name => name,
         };
+        caller.is_about_keyspace(name);
         let group = match self.keyspaces.by_name(name) {
             Some(group) => group,
             None => {

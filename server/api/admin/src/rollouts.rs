@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_api_requests::{
+    caller::Caller,
     deadline,
     status::{self, Reply, bad_argument},
 };
@@ -23,7 +24,11 @@ pub struct RolloutsService {
 impl Rollouts for RolloutsService {
     async fn set_switch(&self, request: Request<SetSwitchRequest>) -> Reply<SetSwitchResponse> {
         let deadline = deadline::of_step(request.metadata());
-        let request = request.into_inner();
+        let (caller, request) = (Caller::of(request.extensions()), request.get_ref());
+        let (name, zone) = (&request.mechanism, &request.zone);
+        let state = if request.is_off { "off" } else { "on" };
+        let place = if zone.is_empty() { "all zones" } else { zone };
+        caller.is_about(format_args!("switch {name} {state} in {place}"));
         let mechanism: Mechanism = request.mechanism.parse().map_err(bad_argument)?;
         let registry = &self.registry;
         let set = registry.set_switch(mechanism, &request.zone, request.is_off, deadline);

@@ -69,6 +69,8 @@ impl AuthService {
     ) -> Result<Option<ResponseHeader>, Status> {
         let caller = Caller::of(request.extensions());
         caller.is_about(&change);
+        caller.acts_on(change.keyspace());
+        self.access.audit_request(caller, &change);
         let deadline = deadline::of_step(request.metadata());
         self.access
             .policies

@@ -21,6 +21,7 @@ use holdfast_api_requests::{
     keyspace::{Replicas, admit_request, no_replica::Elsewhere},
     large_reads::LargeReads,
     metrics::Metrics,
+    permission::effects::TxnLine,
     phase::{Phase, PortState},
     status,
 };
@@ -228,12 +229,13 @@ impl Queues {
     /// Runs a transaction on another node, with the caller's rights.
     async fn forward(&self, txn: &TxnRequest, id: Option<&RetryId>) -> Result<TxnResponse, Status> {
         let (service, caller) = (&self.service, &self.target.caller);
+        let line = TxnLine::of(&service.access, caller, txn);
         service.access.audit_request(caller, txn);
         let elsewhere = self.elsewhere(&caller.identity)?;
-        service
+        let step = service
             .forwarder
-            .step_elsewhere(Rpc::KvTxn, elsewhere, txn, id)
-            .await
+            .step_elsewhere(Rpc::KvTxn, elsewhere, txn, id);
+        step.await.inspect(|answer| line.ran(answer))
     }
 }
 
@@ -298,8 +300,10 @@ impl Keyspace for Queues {
             return self.forward(txn, Some(id)).await;
         };
         let write = async {
+            let line = TxnLine::of(&self.service.access, &self.target.caller, txn);
             self.admit(&group, txn).await?;
-            self.propose(&group, txn, Some(id)).await
+            let answer = self.propose(&group, txn, Some(id)).await;
+            answer.inspect(|answer| line.ran(answer))
         };
         if let Some(answer) = self.while_healthy(&group, write).await {
             return answer;

@@ -20,6 +20,7 @@ use holdfast_api_requests::{
     keyspace::{Replicas, admit_request},
     large_reads::{self, Held, LargeReads, Owner, Reading, Size, WalkError, Walked},
     metrics::Metrics,
+    permission::effects::{Line, TxnLine},
     read_shape::ReadShape,
     status::{self, Reply},
 };
@@ -276,6 +277,7 @@ impl KvService {
     ) -> Reply<RangeResponse> {
         validate::range(request.get_ref()).map_err(status::invalid)?;
         let shape = ReadShape::of_range(request.get_ref());
+        let (line, asked) = (Line::of(&request), request.get_ref().revision);
         let (mut answer, term, beside) = self
             .read(request, shape, |state, revisions, request| {
                 planted!(PastReadSeesNextRevision => if (1..revisions.current).contains(&request.revision) {
@@ -285,6 +287,7 @@ impl KvService {
                 mvcc::range(state, revisions, request)
             })
             .await?;
+        line.read(asked, answer.header);
         self.replicas.complete(&mut answer.header, term);
         Ok(answered(answer, beside))
     }
@@ -292,8 +295,10 @@ impl KvService {
     pub(crate) async fn answer_put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
         validate::put(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
+        let line = Line::of(&request);
         match self.write(request, Op::Put).await? {
             (Outcome::Put(mut answer), term, held) => {
+                line.wrote(answer.header);
                 self.replicas.complete(&mut answer.header, term);
                 Ok(answered(answer, Beside::holding(held)))
             }
@@ -307,8 +312,11 @@ impl KvService {
     ) -> Reply<DeleteRangeResponse> {
         validate::delete_range(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
+        let line = Line::of(&request);
         match self.write(request, Op::DeleteRange).await? {
             (Outcome::DeleteRange(mut answer), term, held) => {
+                line.wrote(answer.header);
+                line.deleted(answer.deleted);
                 self.replicas.complete(&mut answer.header, term);
                 Ok(answered(answer, Beside::holding(held)))
             }
@@ -319,6 +327,8 @@ impl KvService {
     pub(crate) async fn answer_txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
         validate::txn(request.get_ref(), self.config.limits.txn_ops_max)
             .map_err(status::invalid)?;
+        let caller = Caller::of(request.extensions());
+        let line = TxnLine::of(&self.access, caller, request.get_ref());
         let (mut answer, term, beside) = if mvcc::is_read_only(request.get_ref()) {
             let shape = ReadShape::of_txn(request.get_ref());
             self.read(request, shape, |state, revisions, request| {
@@ -337,6 +347,7 @@ impl KvService {
                 (other, ..) => return Err(mismatch(&other)),
             }
         };
+        line.ran(&answer);
         self.replicas.complete(&mut answer.header, term);
         Ok(answered(answer, beside))
     }
@@ -372,6 +383,7 @@ impl Kv for KvService {
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
         let CompactionRequest { revision, physical } = *request.get_ref();
+        Caller::of(request.extensions()).is_about(format_args!("revision {revision}"));
         let group = self.replicas.group(&request).await?;
         match self.write(request, Op::Compact).await? {
             (Outcome::Compact(mut answer), term, _) => {

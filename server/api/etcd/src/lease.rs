@@ -14,6 +14,7 @@ use holdfast_api_requests::{
     forward::Forwarder,
     keyspace::{Replicas, admit_request, linearizable},
     large_reads::{self, Held, LargeReads, WalkError, Walked},
+    permission::effects::Line,
     phase::PortState,
     status::{self, Reply},
 };
@@ -154,8 +155,10 @@ impl Lease for LeaseService {
         self.permit_revocation(&request).await?;
         let group = self.replicas.group(&request).await?;
         let revocation = self.access.revocation(caller, &group, id)?;
+        let line = Line::of(&request);
         match self.kv.write(request, |_| revocation).await? {
             (Outcome::LeaseRevoke(mut answer), term, _) => {
+                line.wrote(answer.header);
                 self.replicas.complete(&mut answer.header, term);
                 Ok(Response::new(answer))
             }

@@ -142,7 +142,13 @@ impl Maintenance for MaintenanceService {
         // `etcdctl endpoint health` lists the alarms. As in etcd, it must fail on a member that is not a voter.
         refuse_on_learner(self)?;
         if request.get_ref().action() != AlarmAction::Get {
-            let identity = &Caller::of(request.extensions()).identity;
+            let (caller, asked) = (Caller::of(request.extensions()), request.get_ref());
+            let (action, alarm) = (asked.action().as_str_name(), asked.alarm().as_str_name());
+            caller.is_about(format_args!(
+                "{action} {alarm} of member {}",
+                asked.member_id
+            ));
+            let identity = &caller.identity;
             let decided = self.access.policies.decide(|it| it.check_root(identity));
             decided.await.map_err(status::refused)?;
         }
@@ -310,6 +316,7 @@ impl Maintenance for MaintenanceService {
         let group = replica.as_ref().map_err(|_| status::not_leader())?;
         let deadline = deadline::of_step(request.metadata());
         let to = request.get_ref().target_id;
+        Caller::of(request.extensions()).is_about(format_args!("member {to}"));
         hand_over(group, Some(to), deadline).await?;
         Ok(Response::new(MoveLeaderResponse {
             header: self.header(&replica).await,

@@ -5,6 +5,7 @@
 //! that the caller may use, and it does not queue behind large reads.
 
 pub mod backup;
+pub mod effects;
 
 use std::sync::Arc;
 

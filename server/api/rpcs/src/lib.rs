@@ -11,6 +11,7 @@
 //! does not compile. Whether a call may be sent again is not in the table, because clients need that too: see
 //! [`Rpc::class`].
 
+mod object;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,10 @@ use holdfast_config::AuditKind;
 pub use holdfast_proto::Rpc;
 use holdfast_proto::v1::RightKind;
 
-pub use self::table::declared;
+pub use self::{
+    object::{Object, covers_all_keys, object},
+    table::declared,
+};
 
 /// How one gRPC method is treated: its row in the table of methods.
 #[derive(Clone, Copy, Debug)]

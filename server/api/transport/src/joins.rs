@@ -7,7 +7,6 @@
 
 use holdfast_access::audit::{self, AuditLog, Entry};
 use holdfast_config::AuditKind;
-use holdfast_keyspace::SYSTEM;
 use holdfast_net::listener::Admission;
 use holdfast_proto::v1::{JoinRequest, JoinResponse, Roster};
 use holdfast_tls::Certificate;
@@ -120,7 +119,7 @@ impl Line<'_> {
         let connection = self.request.extensions().get::<Admission>();
         let from = connection.and_then(Admission::address);
         let from = from.map_or_else(String::new, |address| address.to_string());
-        let mut entry = Entry::new(AuditKind::Admin, "Rosters/Join", SYSTEM, from);
+        let mut entry = Entry::new(AuditKind::Admin, "Rosters/Join", from);
         let name = shown(self.request).map(|it| audit::text(it.common_name.as_bytes()));
         entry.user = name.map(Into::into);
         let member = self.request.get_ref().member.as_ref();

@@ -16,7 +16,8 @@ fn open(to: &Path, rules: &[&str]) -> AuditLog {
 }
 
 fn entry(log: &AuditLog, user: &str, keyspace: &str, uses: &[Use<'_>]) -> Entry {
-    let mut entry = Entry::new(AuditKind::Read, "KV/Txn", keyspace, "127.0.0.1:9".into());
+    let mut entry = Entry::new(AuditKind::Read, "KV/Txn", "127.0.0.1:9".into());
+    entry.acts_on(Some(keyspace));
     entry.user = Some(user.into());
     uses.iter().for_each(|used| log.note(&mut entry, *used));
     entry
@@ -111,6 +112,20 @@ fn a_request_refused_before_its_keys_were_read_may_have_had_any_key() {
             json!(["refused transaction", "write"])
         ]
     );
+}
+
+#[test]
+fn a_rule_matches_the_object_or_may_match_one_that_is_unknown() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = ["skip keyspace=a", "log keyspace=b prefix=card/", "skip"];
+    let log = open(&dir.path().join("audit"), &rules);
+    let mut drop = Entry::new(AuditKind::Admin, "Keyspaces/Drop", String::new());
+    (drop.keyspace_unknown, drop.keys_unknown) = (true, true);
+    assert!(log.selects(&drop));
+    for (keyspace, is_logged) in [(Some("a"), false), (Some("b"), true), (None, false)] {
+        drop.acts_on(keyspace);
+        assert_eq!(log.selects(&drop), is_logged, "{keyspace:?}");
+    }
 }
 
 #[test]

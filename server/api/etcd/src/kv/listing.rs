@@ -23,6 +23,7 @@ use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use holdfast_api_requests::{
     large_reads::{self, Chunks, LargeReads, Owner, Reading, Size, WalkError, Walked},
+    permission::effects::Line,
     read_shape::ReadShape,
     status::{self, Reply},
 };
@@ -265,12 +266,14 @@ impl KvService {
         }
         validate::range(request.get_ref()).map_err(status::invalid)?;
         let shape = ReadShape::of_range(request.get_ref());
+        let (line, asked) = (Line::of(&request), request.get_ref().revision);
         let whole_bytes_max = self.reads.whole_range_bytes_max();
         let first = self.read(request, shape, move |state, revisions, request| {
             measure(state, revisions, request, whole_bytes_max)
         });
         let ((measured, end, revision), term, mut beside) = first.await?;
         let header = self.replicas.header(revision, term);
+        line.read(asked, Some(header));
         match measured {
             Measured::Whole(kvs) => Ok(answered(closing(header, kvs, &end), beside)),
             Measured::Large { start, bytes } => {
@@ -296,6 +299,7 @@ impl KvService {
         }
         validate::range(request.get_ref()).map_err(status::invalid)?;
         let shape = ReadShape::of_range(request.get_ref());
+        let (line, asked) = (Line::of(&request), request.get_ref().revision);
         let first = self.read(request, shape, |state, revisions, request| {
             let mut listing = Listing::new(revisions, request)?;
             let kvs = listing.next_chunk(state, limits::LISTING_CHUNK_BYTES)?;
@@ -303,6 +307,7 @@ impl KvService {
         });
         let ((kvs, listing, revision), term, mut beside) = first.await?;
         let header = self.replicas.header(revision, term);
+        line.read(asked, Some(header));
         let cursor = Cursor::new(listing.clone(), self.reads.clone(), beside.pinned.take())?;
         let unsent = cursor.unsent.clone();
         if let Some(held) = beside.held.take() {

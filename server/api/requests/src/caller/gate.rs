@@ -19,7 +19,7 @@ use holdfast_access::{
 };
 use holdfast_keyspace::DEFAULT;
 use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, KEYSPACE, TOKEN};
-use holdfast_rpcs::{Rpc, Span, Who, declared};
+use holdfast_rpcs::{Object, Rpc, Span, Who, covers_all_keys, declared, object};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
 use tonic::{Status, body::Body};
 
@@ -105,7 +105,7 @@ impl Access {
         let excuses = excuses.cloned().unwrap_or_default();
         // The client may cancel while this function waits, so first identify it with the local copy of the auth policy.
         let claim = self.claim(port, &self.policies.known(), named, &head.headers);
-        let audited = self.audited(port, method, claim.keyspace(), &head.headers);
+        let audited = self.audited(port, method, &head.headers);
         let note = |claim: &Claim<'_>| {
             let reaches = self
                 .policies
@@ -115,7 +115,9 @@ impl Access {
             if let Some(audited) = &audited {
                 let mut entry = audited.entry.lock();
                 entry.user = claim.identity.user().cloned();
-                claim.keyspace().clone_into(&mut entry.keyspace);
+                if object(method.0) == Object::SelectedKeyspace {
+                    entry.acts_on(Some(claim.keyspace()));
+                }
             }
         };
         note(&claim);
@@ -337,12 +339,11 @@ impl Access {
         }
     }
 
-    /// Starts the audit line of a request. The user is filled in later.
+    /// Starts the audit line of a request. The user and the keyspace are filled in later.
     fn audited(
         &self,
         port: Port<'_>,
         (rpc, _, kind): Method,
-        keyspace: &str,
         headers: &HeaderMap,
     ) -> Option<Audited> {
         let log = self.audit.clone()?;
@@ -353,7 +354,9 @@ impl Access {
         };
         let path = rpc.path();
         let method = path.rsplit('.').next().unwrap_or(path);
-        let mut entry = Entry::new(kind, method, keyspace, from);
+        let mut entry = Entry::new(kind, method, from);
+        entry.keyspace_unknown = object(rpc) == Object::KeyspaceInMessage;
+        entry.keys_unknown = covers_all_keys(rpc);
         // The headers do not show whether a transaction writes.
         entry.may_write = rpc == Rpc::KvTxn;
         Some(Audited::new(log, entry))

@@ -123,6 +123,19 @@ impl Caller {
         }
     }
 
+    /// Records the keyspace that the request's message names in its audit entry, or that it names none.
+    pub fn acts_on(&self, keyspace: Option<&str>) {
+        if let Some(entry) = &self.entry {
+            entry.lock().acts_on(keyspace);
+        }
+    }
+
+    /// Records a keyspace as both the subject and the object of the request in its audit entry.
+    pub fn is_about_keyspace(&self, name: &str) {
+        self.is_about(format_args!("keyspace {name}"));
+        self.acts_on(Some(name));
+    }
+
     /// Counts one watch against the caller's quotas until the result is dropped.
     pub fn hold_watch(&self, quotas: &Quotas) -> Result<Vec<Held>, Exceeded> {
         let hold = |client: &Client| quotas.hold(client.clone(), Resource::Watch).transpose();

@@ -41,12 +41,7 @@ async fn reset(access: &Access, path: &Path) -> Result<(), String> {
     let changed = access.policies.change(&root, &change, deadline()).await;
     changed.map_err(|status| status.message().to_owned())?;
     if let Some(audit) = &access.audit {
-        let mut entry = Entry::new(
-            AuditKind::Auth,
-            "Auth/UserChangePassword",
-            "",
-            FILE.to_owned(),
-        );
+        let mut entry = Entry::new(AuditKind::Auth, "Auth/UserChangePassword", FILE.to_owned());
         entry.about = Some(change[0].to_string());
         audit.record(&entry, "OK");
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use holdfast_client::Compare;
 use serde_json::Value;
 
 use super::{
@@ -69,6 +70,60 @@ fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
                 .map(summary)
                 .collect();
             lines.sort_by_key(Value::to_string);
+            (lines == expected).then_some(()).ok_or(text)
+        })
+        .await;
+    });
+}
+
+#[test]
+fn a_line_has_the_object_the_branch_and_the_revision_and_rules_match_that_object() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |config| {
+            config.audit.to = config.node.data_dir.with_extension("audit");
+            config.audit.keys = true;
+            let rules = ["skip kind=status", "log keyspace=orders", "skip"];
+            config.audit.rules = rules.map(str::to_owned).into();
+        })
+        .await;
+        root.create_keyspace("orders", Default::default())
+            .await
+            .unwrap();
+        let orders = root.keyspace("orders").unwrap();
+        for _ in 0..2 {
+            let inner = Txn::new().when([Compare::version("a").equal(0)]);
+            let inner = inner.and_then([Put::new("a", "")]).or_else([Get::new("b")]);
+            let claim = orders.txn().when([Compare::version("a").equal(0)]);
+            claim
+                .and_then([inner.clone()])
+                .or_else([inner])
+                .await
+                .unwrap();
+        }
+        for _ in 0..2 {
+            orders.delete("a").await.unwrap();
+        }
+        orders.get("a").revision(2).await.unwrap();
+        orders.role_add("of-the-cluster").await.unwrap();
+        root.drop_keyspace("orders", "orders", true).await.unwrap();
+
+        let key = |access: &str, key: &str| json!({"access": access, "key": key});
+        let (a, b, written) = (key("read", "a"), key("read", "b"), key("write", "a"));
+        let expected = [
+            json!(["Keyspaces/Create", "admin", null, null, null, null]),
+            json!(["KV/Txn", "write", [a, a, written], "success", null, 2]),
+            json!(["KV/Txn", "read", [a, a, b], "failure", null, 2]),
+            json!(["KV/DeleteRange", "write", [written], null, 1, 3]),
+            json!(["KV/DeleteRange", "write", [written], null, 0, 3]),
+            json!(["KV/Range", "read", [a], null, null, 2]),
+            json!(["Keyspaces/Drop", "admin", null, null, null, null]),
+        ];
+        until("the lines are written", PATIENCE, async || {
+            let text = fs::read_to_string(&cluster.node(1).config.audit.to).unwrap();
+            let lines = text.lines().flat_map(serde_json::from_str::<Value>);
+            let fields = ["method", "kind", "keys", "branch", "deleted", "revision"];
+            let summary = |it: Value| Value::from_iter(fields.map(|field| it[field].clone()));
+            let lines = Vec::from_iter(lines.filter(|it| it["result"] == "OK").map(summary));
             (lines == expected).then_some(()).ok_or(text)
         })
         .await;
