@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use holdfast_access::Identity;
 use holdfast_api_requests::{
-    caller::Access,
+    caller::{Access, Caller},
     deadline,
     forward::Forwarder,
     keyspace::{Replicas, admit_request, no_replica::Elsewhere},
@@ -192,17 +192,21 @@ impl Queues {
         Ok(())
     }
 
+    /// Proposes a write of `caller`, or else one of this node.
     async fn propose(
         &self,
         group: &Group,
         txn: &TxnRequest,
         id: Option<&RetryId>,
+        caller: Option<&Caller>,
     ) -> Result<TxnResponse, Status> {
-        let service = &self.service;
+        let (service, op) = (&self.service, Op::Txn(txn.clone()));
+        let guard = caller.map(|caller| service.access.lease_guard(caller, group, &op));
         let command = Command {
             client_id: id.map(|id| id.client_id.clone()).unwrap_or_default(),
             request_seq: id.map_or(0, |id| id.seq),
-            op: Some(Op::Txn(txn.clone())),
+            lease_guard: guard.transpose()?.flatten(),
+            op: Some(op),
             ..Default::default()
         };
         if group.raft().shared().is_unwritten() {
@@ -302,7 +306,9 @@ impl Keyspace for Queues {
         let write = async {
             let line = TxnLine::of(&self.service.access, &self.target.caller, txn);
             self.admit(&group, txn).await?;
-            let answer = self.propose(&group, txn, Some(id)).await;
+            let answer = self
+                .propose(&group, txn, Some(id), Some(&self.target.caller))
+                .await;
             answer.inspect(|answer| line.ran(answer))
         };
         if let Some(answer) = self.while_healthy(&group, write).await {
@@ -323,7 +329,7 @@ impl Keyspace for Queues {
         id: Option<&RetryId>,
     ) -> Result<TxnResponse, Status> {
         if let Some(group) = self.target.healthy_replica() {
-            let write = self.propose(&group, txn, id);
+            let write = self.propose(&group, txn, id, None);
             if let Some(answer) = self.while_healthy(&group, write).await {
                 return answer;
             }

@@ -31,7 +31,7 @@ use holdfast_keyspace::{Registry, replacement::skip_former_revisions};
 use holdfast_mvcc::{self as mvcc, ReadError, Revisions, validate};
 use holdfast_planted::planted;
 use holdfast_proto::{
-    command::{answer::Result as Outcome, command::Op},
+    command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
         PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
@@ -102,7 +102,11 @@ impl KvService {
         let proposal = {
             let retry_id = self.access.own_retry_id(&request)?;
             has_retry_id = retry_id != RetryId::default();
-            let op = op(request.into_inner());
+            let (_, extensions, message) = request.into_parts();
+            let op = op(message);
+            let lease_guard = self
+                .access
+                .lease_guard(Caller::of(&extensions), &group, &op)?;
             let keys_max = large_writes::loaded_keys_max(&op);
             if !self
                 .reads
@@ -110,9 +114,11 @@ impl KvService {
             {
                 held = Box::pin(large_writes::rehearse(&self.reads, held, &group, &op)).await?;
             }
-            group
-                .proposals()
-                .propose(retry_id.command(op), keys_max > 0, deadline)
+            let command = Command {
+                lease_guard,
+                ..retry_id.command(op)
+            };
+            group.proposals().propose(command, keys_max > 0, deadline)
         };
         let Proposed { answer, long, term } = proposal
             .await

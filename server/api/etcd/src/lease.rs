@@ -150,13 +150,10 @@ impl Lease for LeaseService {
     ) -> Reply<LeaseRevokeResponse> {
         self.check_has_leases(&request).await?;
         let id = request.get_ref().id;
-        let caller = Caller::of(request.extensions());
-        caller.is_about(format_args!("lease {id:x}"));
+        Caller::of(request.extensions()).is_about(format_args!("lease {id:x}"));
         self.permit_revocation(&request).await?;
-        let group = self.replicas.group(&request).await?;
-        let revocation = self.access.revocation(caller, &group, id)?;
         let line = Line::of(&request);
-        match self.kv.write(request, |_| revocation).await? {
+        match self.kv.write(request, Op::LeaseRevoke).await? {
             (Outcome::LeaseRevoke(mut answer), term, _) => {
                 line.wrote(answer.header);
                 self.replicas.complete(&mut answer.header, term);

@@ -13,10 +13,7 @@ use bytes::Bytes;
 use holdfast_access::{Grants, Identity, Mode, Policy, Refusal, Use, UsesKeys};
 use holdfast_consensus::group::Group;
 use holdfast_mvcc::{self as mvcc, StateError};
-use holdfast_proto::{
-    command::{LeaseRevokeWithin, command::Op, lease_revoke_within::Range},
-    etcdserverpb::LeaseRevokeRequest,
-};
+use holdfast_proto::command::{LeaseGuard, command::Op, lease_guard::Range};
 use tonic::{Code, Request, Status};
 
 use crate::{
@@ -193,19 +190,25 @@ impl Access {
         decision.map_err(status::refused)
     }
 
-    /// Returns the command that revokes a lease for this caller. A key can be attached until the command is applied, so
-    /// the command names the keys that the caller may delete.
-    pub fn revocation(&self, caller: &Caller, group: &Group, id: i64) -> Result<Op, Status> {
+    /// Returns the guard with which the state machine repeats [`Self::permit_leases`], if `op` needs one. Another caller
+    /// can attach a key to a lease until `op` is applied.
+    pub fn lease_guard(
+        &self,
+        caller: &Caller,
+        group: &Group,
+        op: &Op,
+    ) -> Result<Option<LeaseGuard>, Status> {
+        if mvcc::leases_used(op).is_empty() || group.version() < mvcc::LEASE_GUARDS {
+            return Ok(None);
+        }
         let policy = self.policies.known();
         let grants = policy.grants(&caller.identity).map_err(status::refused)?;
-        if grants.allows_all(group.keyspace(), Mode::Write)
-            || group.version() < mvcc::CHECKED_REVOCATIONS
-        {
-            return Ok(Op::LeaseRevoke(LeaseRevokeRequest { id }));
+        if grants.allows_all(group.keyspace(), Mode::Write) {
+            return Ok(None);
         }
         let ranges = grants.ranges(group.keyspace(), Mode::Write).iter().cloned();
         let ranges = ranges.map(|(start, end)| Range { start, end }).collect();
-        Ok(Op::LeaseRevokeWithin(LeaseRevokeWithin { id, ranges }))
+        Ok(Some(LeaseGuard { ranges }))
     }
 
     /// Returns the keys attached to a lease in the local replica.

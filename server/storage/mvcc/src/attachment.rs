@@ -17,11 +17,9 @@
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_proto::command::LeaseRevokeWithin;
 
 use crate::{
     Corrupt, Reader, Revisions, StateError, Write,
-    error::{Fail, Refusal},
     key::{self, Revision},
     live,
 };
@@ -169,27 +167,6 @@ pub fn lease_is_within<R: Reader>(
         ahead = &ahead[passed..];
     }
     Ok(true)
-}
-
-/// Refuses a revocation if its lease has a key outside its ranges.
-pub(crate) fn check_within<R: Reader>(
-    reader: &R,
-    revisions: Revisions,
-    request: &LeaseRevokeWithin,
-) -> Result<(), Fail<R::Error>> {
-    let ranges = request.ranges.iter();
-    let ranges = Vec::from_iter(ranges.map(|range| (range.start.clone(), range.end.clone())));
-    let is_before = |end: &Option<Bytes>, key: &Bytes| end.as_ref().is_some_and(|end| end < key);
-    let are_apart = ranges
-        .array_windows()
-        .all(|[(_, end), (next, _)]| is_before(end, next));
-    if !are_apart || ranges.iter().any(|(start, end)| is_before(end, start)) {
-        return Err(Refusal::Malformed("the ranges of a revocation are not in order").into());
-    }
-    if !lease_is_within(reader, revisions, request.id, &ranges)? {
-        return Err(Refusal::ForbiddenKey { lease: request.id }.into());
-    }
-    Ok(())
 }
 
 /// Returns whether the index entries of a lease's keys, including outdated ones, take at most `bytes_max`.

@@ -107,7 +107,7 @@ impl From<Refusal> for command::Error {
             ),
             Refusal::ForbiddenKey { lease } => (
                 Kind::PermissionDenied,
-                format!("lease {lease} has a key that the caller may not delete"),
+                format!("lease {lease} has a key that the caller may not write"),
             ),
             Refusal::Compacted { requested, compact } => (
                 Kind::Compacted,

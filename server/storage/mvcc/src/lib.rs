@@ -54,6 +54,7 @@ mod gc;
 mod hash;
 mod key;
 mod lease;
+mod lease_guard;
 mod live;
 mod load;
 mod machine;
@@ -93,6 +94,7 @@ pub use key::{
 pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
 };
+pub use lease_guard::leases_used;
 pub use machine::{Applied, Asker, SHORT_ANSWER_BYTES_MAX, StateMachine};
 pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
 pub use past_revisions::{Change, PastRevisions};
@@ -105,8 +107,8 @@ pub use retained::{retained_bytes, snapshot_versions, snapshot_versions_after, u
 pub use retry::{ANSWER_BYTES_MAX, CLIENT_ID_BYTES_MAX, Limits, SLOTS_PER_CLIENT};
 pub use sieve::{Floor, Sieve, Verdict};
 pub use version::{
-    BATCHES, CHECKED_REVOCATIONS, LEASES, REGISTRATION, RESTORE, TIMES, Unknown, VERSION,
-    changes_data, dated, decode, decode_entry, encode_entry, needed, should_share,
+    BATCHES, LEASE_GUARDS, LEASES, REGISTRATION, RESTORE, TIMES, Unknown, VERSION, changes_data,
+    dated, decode, decode_entry, encode_entry, needed, needed_by, should_share,
 };
 pub use write::Write;
 pub use written_keys::likely_written;

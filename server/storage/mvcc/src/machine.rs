@@ -14,10 +14,10 @@ use holdfast_proto::{
 use prost::Message;
 
 use crate::{
-    Deferred, Reader, Revisions, StateError, Write, attachment,
+    Deferred, Reader, Revisions, StateError, Write,
     error::{Fail, Refusal},
     execution::Execution,
-    lease,
+    lease, lease_guard,
     load::Room,
     meta, record, restore,
     retry::{ANSWER_BYTES_MAX, Admission, Limits, RetryTable},
@@ -271,6 +271,9 @@ impl StateMachine {
         if self.is_restoring() {
             return Err(Refusal::Malformed("the keyspace is being restored").into());
         }
+        if let (Some(guard), Some(op)) = (&command.lease_guard, &command.op) {
+            lease_guard::check(reader, self.revisions, guard, op)?;
+        }
         let mut execution = Execution::new(reader, self.revisions, deferred)
             .at(command.time_ms)
             .answering_within(room);
@@ -292,13 +295,6 @@ impl StateMachine {
                 return Ok((Applied::of(outcome, vec![write]), self.revisions));
             }
             Some(Op::LeaseRevoke(request)) => {
-                execution.revoke(request.id, None)?;
-                Outcome::LeaseRevoke(LeaseRevokeResponse {
-                    header: execution.header(),
-                })
-            }
-            Some(Op::LeaseRevokeWithin(request)) => {
-                attachment::check_within(reader, self.revisions, request)?;
                 execution.revoke(request.id, None)?;
                 Outcome::LeaseRevoke(LeaseRevokeResponse {
                     header: execution.header(),

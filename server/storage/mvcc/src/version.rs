@@ -19,7 +19,7 @@
 //! | 4 | leases |
 //! | 5 | restoring a backup |
 //! | 6 | the time of each revision; sealing a keyspace |
-//! | 7 | a revocation of a lease that names the keys that it may delete |
+//! | 7 | a command that uses a lease names the keys that its caller may write |
 //!
 //! Applying depends only on the state, including its [`Settings`](holdfast_proto::command::Settings), and on the
 //! constants of this crate. Changing such a constant requires a new version.
@@ -43,8 +43,8 @@ pub const LEASES: u32 = 4;
 pub const RESTORE: u32 = 5;
 /// The first state machine version that records the time of each revision, and can seal a keyspace.
 pub const TIMES: u32 = 6;
-/// The first state machine version that checks the keys of a lease when it revokes that lease.
-pub const CHECKED_REVOCATIONS: u32 = 7;
+/// The first state machine version that checks the keys of a lease against the caller's permissions.
+pub const LEASE_GUARDS: u32 = 7;
 
 /// A command or a state that this program does not support. It must not be skipped, so the group stops on this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,8 +91,13 @@ pub fn needed(op: &Op) -> u32 {
         }
         Op::Restore(restore) if restore.seal => TIMES,
         Op::Restore(_) => RESTORE,
-        Op::LeaseRevokeWithin(_) => CHECKED_REVOCATIONS,
     }
+}
+
+/// Like [`needed`], for a whole command.
+pub fn needed_by(command: &Command) -> u32 {
+    let for_guard = command.lease_guard.as_ref().map_or(1, |_| LEASE_GUARDS);
+    command.op.as_ref().map_or(1, needed).max(for_guard)
 }
 
 /// Decodes one command, and checks that this program supports it.
@@ -153,8 +158,9 @@ pub fn dated(entry: &[u8], time_ms: u64) -> Bytes {
 pub fn changes_data(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Batch(_) => true,
-        Op::LeaseGrant(_) | Op::LeaseCheckpoint(_) => true,
-        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
+        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
+            true
+        }
         Op::Restore(restore) => !restore.seal && !restore.only_skip,
         Op::Compact(_) | Op::Register(_) | Op::SetSettings(_) => false,
     }
@@ -165,8 +171,9 @@ pub fn changes_data(op: &Op) -> bool {
 fn may_share(op: &Op) -> bool {
     match op {
         Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_) => true,
-        Op::LeaseGrant(_) | Op::LeaseCheckpoint(_) => true,
-        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
+        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
+            true
+        }
         Op::Register(_) | Op::SetSettings(_) | Op::Batch(_) | Op::Restore(_) => false,
     }
 }
@@ -184,7 +191,7 @@ fn can_outgrow_request(op: &Op) -> bool {
         Op::Put(request) => request.ignore_value,
         Op::DeleteRange(request) => !request.range_end.is_empty(),
         Op::Txn(request) => txn_can_outgrow_request(request),
-        Op::LeaseRevoke(_) | Op::LeaseRevokeWithin(_) | Op::LeaseExpire(_) => true,
+        Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
         _ => false,
     }
 }
@@ -210,7 +217,7 @@ fn decode_any(bytes: Bytes) -> Result<Command, Unknown> {
 pub(crate) fn check(command: &Command) -> Result<(), Unknown> {
     let op = command.op.as_ref();
     // Check the version first, because an operation of a later version decodes as missing.
-    let needs = command.min_version.max(op.map_or(0, needed));
+    let needs = command.min_version.max(needed_by(command));
     if needs > VERSION {
         let what = "a command";
         return Err(Unknown::Later { what, needs });

@@ -46,6 +46,40 @@ fn a_revocation_never_deletes_a_forbidden_key_that_is_attached_at_the_same_momen
     });
 }
 
+#[test]
+fn two_users_never_share_a_lease_by_attaching_their_keys_at_the_same_moment() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |_| {}).await;
+        root.user_add("bob", Password::Text(PASSWORD))
+            .await
+            .unwrap();
+        root.role_add("bob").await.unwrap();
+        root.user_grant_role("bob", "bob").await.unwrap();
+        let permission = Permission {
+            perm_type: PermissionType::Write.into(),
+            key: "b/".into(),
+            range_end: "b0".into(),
+        };
+        root.role_grant_permission("bob", permission).await.unwrap();
+        let (ann, bob) = (
+            through(&cluster, 1, "ann").await,
+            through(&cluster, 1, "bob").await,
+        );
+        for _ in 0..50 {
+            let lease = root.lease_grant(600).await.unwrap().id;
+            let of_ann = async { ann.put("a/1", "").lease(lease).await };
+            let of_bob = async { bob.txn().and_then([Put::new("b/1", "").lease(lease)]).await };
+            match tokio::join!(of_ann, of_bob) {
+                (Ok(_), of_bob) => assert_denied(of_bob),
+                (of_ann, of_bob) => {
+                    assert_denied(of_ann);
+                    of_bob.unwrap();
+                }
+            }
+        }
+    });
+}
+
 mod slow {
     use holdfast_proto::v3lockpb::LockRequest;
 

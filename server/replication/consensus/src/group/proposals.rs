@@ -152,7 +152,7 @@ impl Proposals {
 
     /// Marks a command with the version of the state machine that it needs. Fails if the keyspace is at a lower one.
     fn require_version(&self, command: &mut Command) -> Result<(), GroupError> {
-        let needs = command.op.as_ref().map_or(1, mvcc::needed);
+        let needs = mvcc::needed_by(command);
         if needs > 1 {
             command.min_version = needs;
             let raises = matches!(command.op, Some(Op::SetSettings(_)));

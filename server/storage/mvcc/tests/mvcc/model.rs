@@ -20,7 +20,7 @@ use holdfast_mvcc::{
     snapshot_versions, unversioned,
 };
 use holdfast_proto::{
-    command::{Answer, Command, answer::Result as Outcome, command::Op, error::Kind},
+    command::{Answer, Command, LeaseGuard, answer::Result as Outcome, command::Op, error::Kind},
     etcdserverpb::{LeaseGrantRequest, RangeRequest},
 };
 use naive::Model;
@@ -59,7 +59,7 @@ enum Sending {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(Sending, Option<Op>),
+    Apply(Sending, Option<Op>, Option<LeaseGuard>),
     Range(RangeRequest),
     Hash(i64),
     Scrub(usize),
@@ -83,7 +83,8 @@ fn sending() -> impl Strategy<Value = Sending> {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        12 => (sending(), generate::op()).prop_map(|(sending, op)| Step::Apply(sending, op)),
+        12 => (sending(), generate::op(), generate::lease_guard())
+            .prop_map(|(sending, op, guard)| Step::Apply(sending, op, guard)),
         6 => generate::range().prop_map(Step::Range),
         2 => (0i64..35).prop_map(Step::Hash),
         3 => (0usize..12).prop_map(Step::Scrub),
@@ -260,11 +261,11 @@ fn run(steps: &[Step], limits: Limits) {
     let nothing = Remembered::default();
     let grants = [1, -1].map(|id| {
         let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 });
-        Step::Apply(Sending::Untracked, Some(grant))
+        Step::Apply(Sending::Untracked, Some(grant), None)
     });
     for (index, step) in (1..).zip(grants.iter().chain(steps)) {
         match step {
-            Step::Apply(sending, op) => {
+            Step::Apply(sending, op, guard) => {
                 let Some((client, request_seq, retried)) = clients.send(sending) else {
                     continue;
                 };
@@ -272,6 +273,7 @@ fn run(steps: &[Step], limits: Limits) {
                 let command = Command {
                     time_ms: 0,
                     ticket: None,
+                    lease_guard: guard.clone(),
                     client_id,
                     request_seq,
                     retried,

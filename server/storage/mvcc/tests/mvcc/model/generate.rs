@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use holdfast_proto::{
     command::{
-        LeaseCheckpoint, LeaseExpire, LeaseRevokeWithin, command::Op, lease_checkpoint::Remaining,
-        lease_revoke_within,
+        LeaseCheckpoint, LeaseExpire, LeaseGuard, command::Op, lease_checkpoint::Remaining,
+        lease_guard::Range,
     },
     etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
@@ -77,15 +77,17 @@ fn lease_id() -> impl Strategy<Value = i64> {
     select(LEASE_IDS.to_vec())
 }
 
-/// Draws sorted ranges that neither overlap nor touch. The last one may have no end.
-fn ranges() -> impl Strategy<Value = Vec<lease_revoke_within::Range>> {
-    proptest::collection::btree_set(key(), 0..5).prop_map(|bounds| {
-        let range = |pair: &[Bytes]| lease_revoke_within::Range {
+/// Generates a guard for some commands. Its ranges are sorted, and neither overlap nor touch.
+pub fn lease_guard() -> impl Strategy<Value = Option<LeaseGuard>> {
+    let guard = prop::collection::btree_set(key(), 0..5).prop_map(|bounds| {
+        let range = |pair: &[Bytes]| Range {
             start: pair[0].clone(),
             end: pair.get(1).cloned(),
         };
-        Vec::from_iter(bounds).chunks(2).map(range).collect()
-    })
+        let ranges = Vec::from_iter(bounds).chunks(2).map(range).collect();
+        LeaseGuard { ranges }
+    });
+    prop::option::weighted(0.2, guard)
 }
 
 fn lease_op() -> impl Strategy<Value = Op> {
@@ -96,8 +98,6 @@ fn lease_op() -> impl Strategy<Value = Op> {
         5 => (prop_oneof![9 => lease_id(), 1 => Just(0)], ttl)
             .prop_map(|(id, ttl)| Op::LeaseGrant(LeaseGrantRequest { id, ttl })),
         2 => lease_id().prop_map(|id| Op::LeaseRevoke(LeaseRevokeRequest { id })),
-        2 => (lease_id(), ranges())
-            .prop_map(|(id, ranges)| Op::LeaseRevokeWithin(LeaseRevokeWithin { id, ranges })),
         1 => (lease_id(), granted_at())
             .prop_map(|(id, granted_at)| Op::LeaseExpire(LeaseExpire { id, granted_at })),
         2 => (lease_id(), granted_at(), 0u64..80).prop_map(|(id, granted_at, remaining_seconds)| {

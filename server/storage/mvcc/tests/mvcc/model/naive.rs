@@ -432,7 +432,11 @@ impl Model {
                 },
             }
         }
-        let (answer, events) = self.execute(index, command.op.as_ref());
+        let (answer, events) = if self.is_forbidden(command) {
+            (error(Kind::PermissionDenied), vec![])
+        } else {
+            self.execute(index, command.op.as_ref())
+        };
         if !id.is_empty() {
             if !self.clients.contains_key(id) {
                 while self.clients.len() >= self.limits.clients_max {
@@ -466,6 +470,25 @@ impl Model {
         (answer, events)
     }
 
+    /// Returns whether the command uses the lease of a key that its guard does not cover.
+    fn is_forbidden(&self, command: &Command) -> bool {
+        let Some(guard) = &command.lease_guard else {
+            return false;
+        };
+        let is_covered = |key: &Bytes| {
+            let mut ranges = guard.ranges.iter();
+            ranges.any(|it| it.start <= *key && it.end.as_ref().is_none_or(|end| key < end))
+        };
+        let keys = self.states.last().unwrap().values();
+        let mut foreign = keys.filter(|kv| kv.lease != 0 && !is_covered(&kv.key));
+        foreign.any(|kv| match &command.op {
+            Some(Op::LeaseRevoke(revoke)) => revoke.id == kv.lease,
+            Some(Op::Put(put)) => put.lease == kv.lease,
+            Some(Op::Txn(txn)) => attaches(txn, kv.lease),
+            _ => false,
+        })
+    }
+
     fn execute(&mut self, index: u64, op: Option<&Op>) -> (Answer, Vec<Event>) {
         let revision = self.revision();
         let before = self.states.last().unwrap();
@@ -484,18 +507,6 @@ impl Model {
             }
             Some(Op::LeaseGrant(request)) => work.grant(index, request),
             Some(Op::LeaseRevoke(request)) => work.revoke(request.id),
-            Some(Op::LeaseRevokeWithin(request)) => {
-                let is_allowed = |key: &Bytes| {
-                    let mut ranges = request.ranges.iter();
-                    ranges.any(|it| it.start <= key && it.end.as_ref().is_none_or(|end| key < end))
-                };
-                let mut attached = before.values().filter(|kv| kv.lease == request.id);
-                if attached.all(|kv| is_allowed(&kv.key)) {
-                    work.revoke(request.id)
-                } else {
-                    Err(Kind::PermissionDenied)
-                }
-            }
             Some(Op::LeaseExpire(request)) => match work.leases.get(&request.id) {
                 Some(lease) if lease.granted_at == request.granted_at => work.revoke(request.id),
                 _ => Err(Kind::LeaseNotFound),
@@ -547,6 +558,15 @@ impl Model {
             }
         }
     }
+}
+
+fn attaches(txn: &TxnRequest, lease: i64) -> bool {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    ops.any(|op| match &op.request {
+        Some(Request::RequestPut(put)) => put.lease == lease,
+        Some(Request::RequestTxn(nested)) => attaches(nested, lease),
+        _ => false,
+    })
 }
 
 fn error(kind: Kind) -> Answer {

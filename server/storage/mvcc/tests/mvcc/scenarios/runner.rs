@@ -73,6 +73,7 @@ impl Runner {
         let command = command::Command {
             time_ms: 0,
             ticket: None,
+            lease_guard: None,
             client_id: client.as_bytes().to_vec().into(),
             request_seq: requests::number(args, "seq")?.try_into()?,
             retried: tags.contains("retried"),
