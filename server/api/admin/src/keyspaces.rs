@@ -14,7 +14,10 @@ use holdfast_config::Config;
 use holdfast_consensus::raft::NodeId;
 use holdfast_controller::placement::reports::Reports;
 use holdfast_detector::Reporter;
-use holdfast_keyspace::{ChangeError, Contents, Registry, name, placement_spec, stale_rights};
+use holdfast_keyspace::{
+    ChangeError, Contents, Registry, name, placement_spec, replacement::skip_former_revisions,
+    revisions, stale_rights,
+};
 use holdfast_proto::v1::{
     AlterKeyspaceRequest, AlterKeyspaceResponse, CreateKeyspaceRequest, CreateKeyspaceResponse,
     DescribeKeyspaceRequest, DescribeKeyspaceResponse, DropKeyspaceRequest, DropKeyspaceResponse,
@@ -82,7 +85,10 @@ impl KeyspacesService {
             return revision.await.is_ok();
         }
         match self.replicas.started_group(&keyspace.name, deadline).await {
-            Some(group) => group.linearizable(deadline).await.is_ok(),
+            Some(group) => {
+                let skipped = skip_former_revisions(&self.registry, &group, deadline).await;
+                skipped.is_ok() && group.linearizable(deadline).await.is_ok()
+            }
             None => false,
         }
     }
@@ -287,7 +293,7 @@ impl KeyspacesService {
         let described = self.registry.describe(name, deadline).await;
         let described = described.map_err(status::registry)?;
         let is_here = self.is_here(&described);
-        let owner = described.settings.unwrap_or_default().owner;
+        let owner = described.settings.clone().unwrap_or_default().owner;
         let owner = match owner.as_str() {
             "" => String::new(),
             owner => format!(" (owner: {owner})"),
@@ -304,8 +310,7 @@ impl KeyspacesService {
         } else {
             self.forwarder.revision_elsewhere(name, deadline).await?
         };
-        // A keyspace that was never written to is at revision 1.
-        if revision > 1 {
+        if !revisions::is_empty(&described, revision) {
             return Err(Status::failed_precondition(format!(
                 "holdfast: keyspace {name:?}{owner} is in use: it is at revision {revision}; force the drop to \
                  delete it anyway"

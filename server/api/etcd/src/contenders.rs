@@ -209,12 +209,6 @@ impl Queues {
             op: Some(op),
             ..Default::default()
         };
-        if group.raft().shared().is_unwritten() {
-            service
-                .kv
-                .skip_former_revisions(group, step_deadline())
-                .await?;
-        }
         let proposed = group.propose(command, step_deadline()).await;
         let proposed = proposed
             .inspect_err(|_| service.metrics.proposals_failed.inc())

@@ -7,10 +7,7 @@ mod listing;
 pub(crate) mod planted;
 pub(crate) mod staleness;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use holdfast_access::UsesKeys;
 use holdfast_api_requests::{
@@ -27,7 +24,7 @@ use holdfast_api_requests::{
 use holdfast_config::Config;
 use holdfast_consensus::group::{Group, Proposed};
 use holdfast_host::cpu_time;
-use holdfast_keyspace::{Registry, replacement::skip_former_revisions};
+use holdfast_keyspace::Registry;
 use holdfast_mvcc::{self as mvcc, ReadError, Revisions, validate};
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -64,17 +61,6 @@ impl KvService {
             .map_err(status::invalid)
     }
 
-    /// Prepares the first write to a group. See [`skip_former_revisions`].
-    pub(crate) async fn skip_former_revisions(
-        &self,
-        group: &Group,
-        deadline: Instant,
-    ) -> Result<(), Status> {
-        let registered = self.registry.known().unwrap_or_default();
-        let skipped = skip_former_revisions(&registered, group, deadline).await;
-        skipped.map_err(|error| status::group(&error))
-    }
-
     /// Proposes a write. Returns its outcome, the term in which it was applied, and the memory reserved for a large answer.
     pub(crate) async fn write<T: UsesKeys + Sync>(
         &self,
@@ -92,9 +78,6 @@ impl KvService {
                 return Err(degraded::refusal(&group, &request));
             }
             group.proposals().count_write();
-            if group.raft().shared().is_unwritten() {
-                Box::pin(self.skip_former_revisions(&group, deadline)).await?;
-            }
         }
         let mut held = self.reads.nothing(owner(&group, &request));
         let has_retry_id;

@@ -21,7 +21,7 @@ use holdfast_consensus::{
     raft::GroupId,
 };
 use holdfast_detector::Reporter;
-use holdfast_keyspace::{Contents, Keyspaces, Registry};
+use holdfast_keyspace::{Contents, Keyspaces, Registry, replacement::skip_former_revisions};
 use holdfast_planted::planted;
 use holdfast_proto::metadata::{HAS_LEADER, KEYSPACE};
 use holdfast_transport::{Forwarded, Participation};
@@ -74,6 +74,11 @@ impl Replicas {
             && self.leader(&group).await.is_none()
         {
             return Err(status::no_leader());
+        }
+        if group.raft().shared().is_unwritten() && !group.is_degraded() {
+            let deadline = deadline::of_step(request.metadata());
+            let skipped = Box::pin(skip_former_revisions(&self.registry, &group, deadline));
+            skipped.await.map_err(|error| status::group(&error))?;
         }
         Ok(group)
     }

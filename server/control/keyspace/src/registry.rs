@@ -273,7 +273,7 @@ impl Registry {
     }
 
     /// Returns a revision higher than any that a former keyspace of this name can have reached, or 0 if there was none.
-    fn first_revision(&self, name: &str) -> Result<i64, ChangeError> {
+    pub fn first_revision(&self, name: &str) -> Result<i64, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let Some(used) = records::stored(&system, &records::used_name(name), "", false)?.pop()
         else {

@@ -17,7 +17,7 @@
 
 pub mod locks;
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use futures_util::future::join_all;
 use holdfast_consensus::{
@@ -144,15 +144,16 @@ pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<
     propose(group, Op::Restore(skip), deadline).await.map(drop)
 }
 
-/// Before the first write, raises a keyspace above the revisions of an earlier keyspace with the same name. Until that
-/// write, it counts as empty, also for restores.
+/// Raises a new keyspace above the revisions of an earlier keyspace with the same name. It must be called before the
+/// first answer to a client. The keyspace still counts as empty.
 pub async fn skip_former_revisions(
-    contents: &Contents,
+    registry: &Registry,
     group: &Group,
     deadline: Instant,
 ) -> Result<(), GroupError> {
-    let record = contents.keyspaces.get(group.keyspace());
-    let Some(revision @ 1..) = record.map(|it| it.first_revision) else {
+    let first_revision =
+        |it: Arc<Contents>| Some(it.keyspaces.get(group.keyspace())?.first_revision);
+    let Some(revision @ 1..) = registry.known().and_then(first_revision) else {
         return Ok(());
     };
     match group

@@ -15,6 +15,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holdfast_consensus::raft::GroupId;
+use holdfast_proto::v1::Keyspace;
 
 use crate::limits::{RESTORE_REVISION_MARGIN, TERMS_PER_GROUP};
 
@@ -33,6 +34,11 @@ const HEADROOM_BELOW_LIMIT: i64 = 1_000_000_000_000;
 /// Group ids only rise, so this term is above those of all earlier groups, also of one that no longer answers.
 pub fn first_term(group: GroupId) -> u64 {
     group * TERMS_PER_GROUP
+}
+
+/// Returns whether a keyspace that is at `revision` has no data yet.
+pub fn is_empty(keyspace: &Keyspace, revision: i64) -> bool {
+    revision == 1 || revision == keyspace.first_revision
 }
 
 /// The revision clock at one moment: a time-based upper bound for the revision of any keyspace.

@@ -38,7 +38,7 @@ use holdfast_keyspace::{
     events::Kind,
     name, propose,
     replacement::{self, Switch, locks::is_of_lock},
-    revisions::Clock,
+    revisions::{Clock, is_empty},
     roster::features,
 };
 
@@ -130,7 +130,14 @@ impl Backups {
                 Some(present) => self.replaced(present, begin.replace, deadline).await?,
                 None => Replaced::default(),
             };
-            let revision = continuing_revision(request, begin, replaced.floor, Clock::now())?;
+            // A caller that chooses the revision, such as a mirror, may repeat those of a dropped keyspace.
+            let dropped_at = match present {
+                _ if begin.revision_bump != 0 => 0,
+                Some(present) => present.first_revision,
+                None => registry.first_revision(name)?,
+            };
+            let floor = replaced.floor.max(dropped_at + 1);
+            let revision = continuing_revision(request, begin, floor, Clock::now())?;
             let mut keyspace = Keyspace {
                 restored_revision: revision,
                 restored_from: request.origin.clone(),
@@ -306,7 +313,7 @@ impl Backups {
         group.linearizable(deadline).await?;
         match group.read().0.revisions.current {
             // The keyspace was never written, or its restore is unfinished.
-            1 => Ok(Replaced {
+            revision if is_empty(present, revision) => Ok(Replaced {
                 floor: present.restored_revision,
                 revision: None,
             }),

@@ -63,7 +63,7 @@ fn a_keyspace_with_the_name_of_a_dropped_one_repeats_no_revision() {
         for _ in 0..3 {
             let create = async || client.create_keyspace("orders", Default::default()).await;
             until_ok("the name is free", create).await;
-            let revision = put(&orders, "a", "1").await;
+            let revision = orders.get("a").await.unwrap().header.unwrap().revision;
             assert!(revision > seen, "{revision} after {seen}");
             seen = put(&orders, "a", "2").await;
             client
@@ -71,6 +71,28 @@ fn a_keyspace_with_the_name_of_a_dropped_one_repeats_no_revision() {
                 .await
                 .unwrap();
         }
+    });
+}
+
+#[test]
+fn a_keyspace_with_the_name_of_a_dropped_one_is_empty_until_its_first_write() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        let seen = put(&client, "a", "1").await;
+        ctl(&cluster, "snapshot save old").await;
+        for line in [
+            "keyspace drop default --confirm default --force",
+            "keyspace create default",
+            "keyspace drop default --confirm default",
+            "keyspace create default",
+        ] {
+            try_ctl(&cluster, line).await.unwrap();
+        }
+        let empty_at = client.get("a").await.unwrap().header.unwrap().revision;
+        ctl(&cluster, "snapshot restore old").await;
+        assert!(seen < empty_at && empty_at < put(&client, "b", "1").await);
+        assert_eq!(pairs(&client).await, ["a=1", "b=1"]);
     });
 }
 
