@@ -132,7 +132,8 @@ mod slow {
                 archive.display(),
                 key.display()
             );
-            let said = warnings(&new, &format!("{restore} --as copy")).await;
+            refused(&new, &format!("{restore} --as copy"), 1, "--no-users").await;
+            let said = warnings(&new, &format!("{restore} --as copy --no-users")).await;
             assert!(said.contains(OPEN), "{said}");
             let client = new.client(1).await;
             let (copy, _) = client.describe_keyspace("copy").await.unwrap();
@@ -165,18 +166,15 @@ mod slow {
             let (all, one) = (new.dir().join("all"), new.dir().join("one"));
             let line = format!("{ROOT} snapshot save --all {}", all.display());
             ctl(&old, &line).await;
-            ctl(&old, &format!("{ROOT} snapshot save {}", one.display())).await;
+            let line = format!("{ROOT} snapshot save --no-users {}", one.display());
+            ctl(&old, &line).await;
             let has_hash =
                 |file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains("$2a$");
             assert!(has_hash(&all) && !has_hash(&one));
 
             refused(&new, "snapshot restore one --users", 2, "has no users").await;
-            for line in [
-                "one",
-                "all --replace --no-users",
-                "all --replace --keyspace default",
-            ] {
-                let said = warnings(&new, &format!("snapshot restore {line}")).await;
+            for line in ["one", "all --replace", "all --replace --keyspace default"] {
+                let said = warnings(&new, &format!("snapshot restore {line} --no-users")).await;
                 assert!(said.contains(OPEN), "{line}: {said}");
             }
             ctl(&new, "snapshot restore all --replace").await;
