@@ -1,4 +1,4 @@
-//! Reads PEM files, and tolerates text around the blocks, CRLF line ends, a byte order mark and indentation.
+//! Reads PEM files, and tolerates text around the blocks, CRLF line ends and indentation.
 //!
 //! An error names the cause and never quotes the file, because it may hold a key.
 
@@ -14,7 +14,7 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The tag with which every DER file starts.
 const DER_SEQUENCE: u8 = 0x30;
 
-/// Reads a PEM file, and removes indentation, blank lines, carriage returns and byte order marks.
+/// Reads a PEM file, and removes indentation, blank lines and carriage returns.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     clean(&read_bytes(path)?)
 }
@@ -31,14 +31,13 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
 
 pub(crate) fn clean(bytes: &[u8]) -> Result<String, String> {
     match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("is in UTF-16; save it as UTF-8".to_owned()),
         [DER_SEQUENCE, 0x81..=0x83, ..] => {
             Err("is binary (DER or PKCS#12); convert it to PEM with openssl".to_owned())
         }
         _ => {
-            let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
+            let text = holdfast_text::decode(bytes);
             // `cat` puts two blocks on one line if the first file lacks its final line break, so split them.
-            let text = text.replace("-----BEGIN", "\n-----BEGIN");
+            let text = text.lossy().replace("-----BEGIN", "\n-----BEGIN");
             let lines = text.split(['\r', '\n']).map(str::trim);
             let lines = lines.filter(|line| !line.is_empty());
             Ok(lines.flat_map(|line| [line, "\n"]).collect())
@@ -91,6 +90,7 @@ fn missing(wanted: &str, text: &str) -> String {
     ];
     match others.iter().find(|(label, _)| text.contains(label)) {
         Some((_, found)) => format!("has {found}, but no {wanted}"),
+        None if text.contains('\0') => holdfast_text::NotText::CAUSE.to_owned(),
         None if text.is_empty() => "is empty".to_owned(),
         None => format!("has no {wanted} in PEM format"),
     }

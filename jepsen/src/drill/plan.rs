@@ -184,7 +184,7 @@ impl Plan {
     fn parse(path: &Path, bytes: &[u8]) -> anyhow::Result<Self> {
         let in_file = |error| anyhow!("{}: {error}", path.display());
         let mut plan: Self = holdfast_settings::parse(bytes).map_err(in_file)?;
-        plan.text = holdfast_settings::decode(bytes).map_err(in_file)?;
+        plan.text = holdfast_text::decode(bytes).lossy().to_owned();
         plan.path = path.to_owned();
         plan.check()?;
         plan.faults.sort_by_key(|fault| fault.get_ref().at.0);
@@ -279,7 +279,12 @@ mod tests {
             ("'3s'", "'10ms'", 4, "at least 1s"),
             ("zone =", "zoen =", 6, "unknown field"),
             ("zone = 'a'", "", 4, "exactly one of"),
-            ("zone = 'a'", "zone = \u{201c}a\u{201d}", 6, "curly quote"),
+            (
+                "zone = 'a'",
+                "zone = \u{201c}a\u{201d}",
+                6,
+                "must be quoted",
+            ),
             ("dev = 'data'", "", 1, "names no cluster"),
             ("'x'", "''", 1, "one line"),
         ] {

@@ -303,9 +303,10 @@ fn extend_cluster_file(dir: &Path, existing: &[Node], added: &[Node]) -> Result<
         .concat();
         return create(&path, text.as_bytes(), 0o600);
     }
-    let file = fs::File::options().append(true).open(&path);
-    file.and_then(|mut file| file.write_all(entries(added).as_bytes()))
-        .map_err(at(&path))
+    let text = read_text(&path).map_err(at(&path))? + &entries(added);
+    let new = dir.join("cluster.new");
+    replace(&new, text.as_bytes(), 0o600)?;
+    fs::rename(&new, &path).map_err(at(&path))
 }
 
 /// Reads the CA of an existing directory, and its nodes by their numbers. There is at least one node.
@@ -326,7 +327,7 @@ fn open(dir: &Path) -> Result<(Authority, BTreeMap<u64, Node>)> {
             continue;
         };
         let file = dir.join(&name).join(SETTINGS_FILE);
-        let settings = fs::read_to_string(&file).map_err(at(&file))?;
+        let settings = read_text(&file).map_err(at(&file))?;
         let given = Given {
             file: Some(file),
             ..Given::default()
@@ -400,7 +401,7 @@ impl Node {
     /// Writes the settings if they have changed. The file is the only record of the node, so it is never missing.
     fn save_settings(&self, folder: &Path) -> Result<()> {
         let (file, new) = (folder.join(SETTINGS_FILE), folder.join("holdfast.new"));
-        if fs::read_to_string(&file).map_err(at(&file))? == self.settings {
+        if read_text(&file).map_err(at(&file))? == self.settings {
             return Ok(());
         }
         replace(&new, self.settings.as_bytes(), 0o600)?;
@@ -476,6 +477,15 @@ fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(at(path)(error)),
         _ => create(path, bytes, mode),
     }
+}
+
+/// Reads a TOML file in order to edit it. Only a comment can lose a character, since all values must be readable.
+fn read_text(path: &Path) -> io::Result<String> {
+    let text = holdfast_text::decode(&fs::read(path)?);
+    let values = text.lossy().parse::<toml::Table>();
+    let checked = values.map_or_else(|_| text.exact().map(drop), |it| text.check(&it.to_string()));
+    checked.map_err(io::Error::other)?;
+    Ok(text.lossy().to_owned())
 }
 
 /// Writes a file that must not exist.

@@ -125,8 +125,13 @@ impl Input {
             }
             return Ok(password);
         }
-        let line = io::stdin().lines().next().transpose()?.unwrap_or_default();
-        Ok(line.trim_start_matches('\u{feff}').to_owned())
+        let mut bytes = Vec::new();
+        io::BufRead::read_until(&mut io::stdin().lock(), b'\n', &mut bytes)?;
+        let text = holdfast_text::decode(&bytes);
+        let text = text
+            .exact()
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        Ok(text.lines().next().unwrap_or_default().to_owned())
     }
 }
 

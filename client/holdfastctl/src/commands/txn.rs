@@ -11,6 +11,7 @@ use holdfast_client::{
     Client, Txn,
     proto::etcdserverpb::{ResponseOp, TxnResponse, response_op::Response},
 };
+use holdfast_text::NotText;
 use serde_json::{Value, json};
 
 use super::kv;
@@ -20,9 +21,6 @@ use crate::{
     output::{self, Format, Screen},
     txn_json, txn_text,
 };
-
-/// The Unicode byte order mark, which some editors put at the start of a file.
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 #[derive(Debug, Args)]
 #[command(after_long_help = txn_text::HELP)]
@@ -37,14 +35,17 @@ pub fn read(args: &TxnArgs, screen: &Screen) -> Result<Txn, Failure> {
     let Some(path) = &args.json else {
         return read_text(screen.encoding);
     };
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let result = if path == Path::new("-") {
-        io::stdin().read_to_string(&mut text)
+        io::stdin().read_to_end(&mut bytes)
     } else {
-        fs::File::open(path).and_then(|mut file| file.read_to_string(&mut text))
+        fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
     };
-    result.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
-    txn_json::parse(text.trim_start_matches(BYTE_ORDER_MARK), screen.encoding)
+    let refused = |why: String| Failure::usage(format!("{}: {why}", path.display()));
+    result.map_err(|error| refused(error.to_string()))?;
+    let text = holdfast_text::decode(&bytes);
+    let text = text.exact().map_err(|error| refused(error.to_string()))?;
+    txn_json::parse(text, screen.encoding)
 }
 
 fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
@@ -66,10 +67,12 @@ fn read_text(encoding: Encoding) -> Result<Txn, Failure> {
             }
             break;
         }
-        let line = String::from_utf8(line)
-            .map_err(|_| Failure::usage(format!("line {number}: the text is not UTF-8")))?;
+        let line = holdfast_text::decode(&line);
+        let line = line
+            .exact()
+            .map_err(|_| Failure::usage(format!("line {number}: {}", NotText::CAUSE)))?;
         let before = parser.prompt();
-        parser.line(line.trim_start_matches(BYTE_ORDER_MARK))?;
+        parser.line(line)?;
         if !line.ends_with('\n') && !line.trim().is_empty() {
             warn(format_args!(
                 "warning: line {number} has no line end, so the input may be cut off; the line is used as it is"

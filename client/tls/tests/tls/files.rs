@@ -73,6 +73,7 @@ fn a_file_that_cannot_work_is_refused_with_the_cause() {
     }
     let utf16 = format!("\u{feff}{cert}");
     let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(load(&utf16, &key).as_deref(), Ok("ec"));
     for (cert, cause) in [
         (&b""[..], "cert: is empty"),
         (
@@ -84,7 +85,7 @@ fn a_file_that_cannot_work_is_refused_with_the_cause() {
             cert.replacen("MII", "AII", 1).as_bytes(),
             "cert: a certificate is damaged",
         ),
-        (&utf16, "cert: is in UTF-16"),
+        (&utf16[2..], "cert: the text is not UTF-8"),
         (&[0x30, 0x82, 1, 2], "cert: is binary"),
         (&vec![b'a'; 5 << 20], "cert: is larger than 4 MiB"),
     ] {

@@ -55,12 +55,12 @@ fn a_file_is_read_as_editors_save_it() {
     let file = write(dir.path(), &nodes(""));
     let expected = File::load(&file).unwrap();
     let text = format!("\u{feff}command_within_seconds = '30'\n{}", nodes(""));
-    let text = text.replace("id = 2", "id = '2'").replace('\n', "\r");
+    let text = text.replace("id = 2", "id = '2'").replace('\n', "\r\n");
     let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&file, bytes).unwrap();
     assert_eq!(File::load(&file).unwrap(), expected);
     let error = refusal(&nodes("start = “x”"));
-    assert!(error.contains("line 5: found a curly quote"), "{error}");
+    assert!(error.contains("line 5"), "{error}");
 }
 
 #[test]

@@ -8,5 +8,5 @@ pub mod password_file;
 mod path;
 pub mod value;
 
-pub use file::{FileError, decode, parse};
+pub use file::{FileError, parse};
 pub use path::{Expanded, expand_home};

@@ -11,16 +11,16 @@ pub fn read(path: &Path) -> Result<String, String> {
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
         .map_err(|error| error.to_string())?;
-    Ok(parse(&bytes)?.to_owned())
+    Ok(parse(&bytes)?)
 }
 
-/// Removes what editors add: a byte order mark, and line ends. Spaces belong to the password.
-fn parse(bytes: &[u8]) -> Result<&str, &'static str> {
+/// Removes the line ends that editors add. Spaces belong to the password.
+fn parse(bytes: &[u8]) -> Result<String, &'static str> {
     if bytes.len() > FILE_BYTES_MAX {
         return Err("it is too large for a password");
     }
-    let text = str::from_utf8(bytes).or(Err("it is not UTF-8"))?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = holdfast_text::decode(bytes);
+    let text = text.exact().or(Err(holdfast_text::NotText::CAUSE))?;
     let password = text.trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         return Err("it is empty");
@@ -28,5 +28,5 @@ fn parse(bytes: &[u8]) -> Result<&str, &'static str> {
     if password.contains(['\r', '\n']) {
         return Err("it has more than one line");
     }
-    Ok(password)
+    Ok(password.to_owned())
 }

@@ -90,6 +90,8 @@ impl Kind {
                 .map(toml::Value::Integer)
                 .ok_or_else(|| format!("must be {form}"))
         };
+        // TOML, YAML and Go's flags all allow underscores between digits.
+        let number = text.replace('_', "");
         match self {
             Kind::Text | Kind::File => Ok(toml::Value::String(text.to_owned())),
             Kind::Switch => match text.trim().to_lowercase().as_str() {
@@ -97,9 +99,9 @@ impl Kind {
                 "false" | "0" => Ok(false.into()),
                 _ => Err("must be true or false".to_owned()),
             },
-            Kind::Integer => integer(text.trim().parse().ok(), "a whole number of 0 or more"),
-            Kind::Bytes => integer(parse_bytes(text), BYTES_FORM),
-            Kind::Millis => integer(parse_ms(text), MS_FORM),
+            Kind::Integer => integer(number.trim().parse().ok(), "a whole number of 0 or more"),
+            Kind::Bytes => integer(parse_bytes(&number), BYTES_FORM),
+            Kind::Millis => integer(parse_ms(&number), MS_FORM),
             Kind::Address => address::parse(text).map(|_| text.into()),
             Kind::Addresses => Addresses::parse(text).map(|_| text.into()),
             Kind::Choice(words) => words

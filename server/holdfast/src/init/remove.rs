@@ -11,8 +11,8 @@ use holdfast_tls::authority::LIST_FILE;
 use toml::{Table, Value};
 
 use super::{
-    Node, Result, SETTINGS_FILE, at, endpoints, open, refused, replace, restore::set_aside,
-    revocation, texts, write_ctl,
+    Node, Result, SETTINGS_FILE, at, endpoints, open, read_text, refused, replace,
+    restore::set_aside, revocation, texts, write_ctl,
 };
 
 /// Removes the nodes with these names, and returns the remaining nodes.
@@ -128,7 +128,7 @@ fn joining(
 fn shorten_cluster_file(dir: &Path, numbers: &[u64]) -> Result<()> {
     const ENTRY: &str = "\n[[nodes]]";
     let (path, new) = (dir.join("cluster.toml"), dir.join("cluster.new"));
-    let text = match fs::read_to_string(&path) {
+    let text = match read_text(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         read => read.map_err(at(&path))?,
     };

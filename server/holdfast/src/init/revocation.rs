@@ -78,10 +78,7 @@ pub fn with_list(settings: &str) -> Result<String, String> {
     let mut edited = String::new();
     for line in settings.split_inclusive('\n') {
         edited += line;
-        if line
-            .trim_start_matches(['\u{feff}', ' ', '\t'])
-            .starts_with("[tls]")
-        {
+        if line.trim_start().starts_with("[tls]") {
             edited += &lines;
         }
     }

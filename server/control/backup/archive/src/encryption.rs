@@ -156,18 +156,19 @@ impl Identities {
     pub fn read(file: &Path) -> Result<Self, Error> {
         let refused =
             |why: &dyn std::fmt::Display| Error::Key(format!("{}: {why}", file.display()));
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         let opened =
             std::fs::File::open(file).map(|file| io::Read::take(file, limits::KEY_FILE_BYTES_MAX));
-        let read = opened.and_then(|mut file| io::Read::read_to_string(&mut file, &mut text));
+        let read = opened.and_then(|mut file| io::Read::read_to_end(&mut file, &mut bytes));
         read.map_err(|error| refused(&error))?;
-        Self::parse(&text).ok_or_else(|| {
+        Self::parse(&bytes).ok_or_else(|| {
             refused(&"it must hold private keys of age (AGE-SECRET-KEY-…), one in each line")
         })
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let text = holdfast_text::decode(bytes);
+        let lines = text.lossy().lines().map(str::trim);
         let keys = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let parse = |line: &str| -> Option<Identity> {
             match line.parse::<pq::Identity>() {
@@ -239,7 +240,7 @@ mod tests {
     fn key() -> (Identities, String) {
         let (file, public) = generate_key();
         let as_saved = format!("\u{feff}{file}\n").replace('\n', "\r\n");
-        (Identities::parse(&as_saved).unwrap(), public)
+        (Identities::parse(as_saved.as_bytes()).unwrap(), public)
     }
 
     fn sealed(keys: &[String], plain: &[u8]) -> Vec<u8> {
@@ -291,7 +292,7 @@ mod tests {
     #[test]
     fn a_key_of_age_keygen_works_also_in_a_file_with_other_keys() {
         let (file, public) = generate_key();
-        let both = Identities::parse(&format!("{file}{CLASSIC}")).unwrap();
+        let both = Identities::parse(format!("{file}{CLASSIC}").as_bytes()).unwrap();
         for public in [public, classic_public()] {
             let mut recipients = Recipients::parse(&[public]).unwrap();
             let own = recipients.add_own_key();
@@ -314,13 +315,13 @@ mod tests {
     #[test]
     fn fuzz_encrypted_backups_and_key_files() {
         let (file, public) = generate_key();
-        let keys = std::panic::AssertUnwindSafe(Identities::parse(&file).unwrap());
+        let keys = std::panic::AssertUnwindSafe(Identities::parse(file.as_bytes()).unwrap());
         let written = sealed(&[public], b"plain");
         holdfast_testing::fuzz::check("encrypted", [written.clone(), file.into_bytes()], |bytes| {
             if bytes.starts_with(MAGIC) {
                 assert_eq!(opened(&keys, bytes).is_ok(), bytes == written);
             } else {
-                let _ = Identities::parse(&String::from_utf8_lossy(bytes));
+                let _ = Identities::parse(bytes);
             }
         });
     }

@@ -107,15 +107,29 @@ fn each_form_that_etcd_follows_closes_the_client_port() {
 }
 
 #[test]
+fn ordinary_yaml_means_what_it_means_in_etcd() {
+    let expected = config("--name a --quota-backend-bytes 8000000000");
+    for text in [
+        &b"name: b\nquota-backend-bytes: 8000000000\nname: a\n"[..],
+        b"---\nname: a\nquota-backend-bytes: 8_000_000_000\n---\n# the end\n",
+        b"name: !own a # Z\xfcrich\nquota-backend-bytes: 8e9\n...\n",
+    ] {
+        assert_eq!(with_file(text, "").unwrap().0, expected);
+    }
+    assert_eq!(with_file("# nothing\n", "").unwrap().0, config(""));
+    let error = with_file(b"name: a\ndata-dir: Z\xfcrich", "").unwrap_err();
+    assert!(error.contains("line 2: the text is not UTF-8"), "{error}");
+}
+
+#[test]
 fn a_wrong_file_is_refused_with_its_cause() {
     let large = "#".repeat(2 << 20);
     for (text, more, why) in [
         ("name: [a", "", "line 1"),
-        ("name: a\nname: b", "", "duplicate"),
         ("name: a\n<<: {name: b}", "", "put << first"),
         ("<<: a", "", "needs a mapping"),
         ("&a {<<: *a}", "", "limit exceeded"),
-        ("name: a\n---\nname: b", "", "more than one document"),
+        ("name: a\n---\nname: b", "", "have no effect"),
         ("!!binary bmFtZQ==: a", "", "!!binary"),
         ("ClientTLSInfo: {CRLFile: a}", "", "client-crl-file"),
         (
@@ -123,7 +137,6 @@ fn a_wrong_file_is_refused_with_its_cause() {
             "",
             "two different values",
         ),
-        ("name: “a”", "", "typographic quote"),
         ("[node]\nid = 1", "", "is refused"),
         (&large, "", "larger than"),
         (

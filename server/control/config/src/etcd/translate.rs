@@ -154,6 +154,7 @@ impl<'a> Translation<'a> {
             // Only the YAML file can have a number without a unit, which means nanoseconds.
             let of_nanoseconds = value
                 .text
+                .replace('_', "")
                 .parse()
                 .map(|ns: u64| ns.div_ceil(1_000_000).to_string());
             let text = of_nanoseconds.unwrap_or(value.text.clone());

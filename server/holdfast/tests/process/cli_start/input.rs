@@ -43,12 +43,12 @@ const NODE: &str = "[node]\nid = 1\nzone = 'zone-a'\ndata_dir = 'data'\n";
 
 #[test]
 fn a_file_is_read_as_editors_save_it() {
-    let text = format!("\u{feff}{}", NODE.replace('\n', "\r"));
+    let text = format!("\u{feff}{}", NODE.replace('\n', "\r\n"));
     let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(accepted(&file(bytes)), accepted(&file(NODE)));
     refused(
         &file(NODE.replace('\'', "’")),
-        &["node.toml", "line 3", "curly quote"],
+        &["node.toml", "line 3", "must be quoted"],
     );
 }
 

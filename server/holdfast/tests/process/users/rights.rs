@@ -94,7 +94,7 @@ fn a_password_file_signs_in_as_any_editor_writes_it() {
         let contents: [(&[u8], i32, &str); 8] = [
             (b"\r\n", 2, "it is empty"),
             (b"secret\nsecret\n", 2, "more than one line"),
-            (b"\xff\xfes\0", 2, "not UTF-8"),
+            (b"s\xe9cret", 2, "not UTF-8"),
             (&[b's'; 5000], 2, "too large"),
             (b"secret \n", 1, "invalid user ID or password"),
             (b"secret", 0, "node-1"),
