@@ -23,7 +23,7 @@ use crate::limits;
 pub struct Given {
     /// The configuration file.
     pub file: Option<PathBuf>,
-    /// Variables of the environment, by name. `HOLDFAST_*` is read; `ETCD_*` only causes warnings.
+    /// Variables of the environment, by name. `HOLDFAST_*` is read; `ETCD_*` is only checked for mistakes.
     pub environment: BTreeMap<String, String>,
     /// Flags, by name without the dashes. The values of a repeated flag are joined by commas.
     pub flags: BTreeMap<String, String>,
@@ -78,8 +78,8 @@ pub fn load_with_warnings(
             origins.insert(setting.field(), origin);
         }
     }
-    let has_zone = origins.contains_key("node.zone");
-    warnings.extend(environment::warnings(&given.environment, has_zone));
+    let is_given = |setting: &Setting| origins.contains_key(&setting.field());
+    problems.extend(environment::check(&given.environment, is_given, warnings));
     if !problems.is_empty() {
         return Err(ConfigError::Invalid(problems));
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::settings::{Kind, SETTINGS};
-use super::{environment::unknown_variables, *};
+use super::*;
 
 fn member(id: u64, zone: &str) -> Member {
     Member {
@@ -507,22 +507,6 @@ fn a_missing_file_is_an_error() {
         message.contains("/nonexistent/holdfast.toml cannot be read"),
         "{message}"
     );
-}
-
-#[test]
-fn misspelt_variables_are_noticed() {
-    let names = [
-        "HOLDFAST_NODE_IDD",
-        "HOLDFAST_NODE_ID",
-        "HOLDFAST_ENDPOINTS",
-        "HOLDFAST_CONFIG",
-        "PATH",
-    ];
-    let environment: BTreeMap<_, _> = names
-        .iter()
-        .map(|name| ((*name).to_owned(), String::new()))
-        .collect();
-    assert_eq!(unknown_variables(&environment), ["HOLDFAST_NODE_IDD"]);
 }
 
 /// The list of settings and the configuration structs have the same fields, each once and of the same kind.

@@ -130,7 +130,7 @@ fn client_addresses_may_be_names_and_lists() {
 }
 
 #[test]
-fn a_misnamed_variable_gets_a_warning_with_the_right_name() {
+fn a_misnamed_variable_is_refused_with_the_right_name() {
     for (name, advice) in [
         ("HOLDFAST_INITIAL_CLUSTER", "use HOLDFAST_CLUSTER_MEMBERS"),
         ("HOLDFAST_DATA_DIR", "use HOLDFAST_NODE_DATA_DIR"),
@@ -138,16 +138,21 @@ fn a_misnamed_variable_gets_a_warning_with_the_right_name() {
             "HOLDFAST_NODE_LOG_BYTES_MAX",
             "use HOLDFAST_STORAGE_LOG_BYTES_MAX",
         ),
-        ("ETCD_LISTEN_CLIENT_URLS", "use HOLDFAST_NODE_CLIENT_ADDR"),
+        (
+            "HOLDFAST_TRUSTED_CA_FILE",
+            "use HOLDFAST_TLS_TRUSTED_CA_FILE",
+        ),
         ("ETCD_CERT_FILE", "use HOLDFAST_TLS_CERT_FILE"),
         ("HOLDFAST_NODE_IDD", "see `holdfast start --help`"),
     ] {
-        let warnings = variable(name, "x").1;
-        assert!(
-            warnings.contains(&format!("{name} is ignored: {advice}")),
-            "{warnings}"
-        );
+        let args = [&["start", "--check"], &REQUIRED[..]].concat();
+        refused(&holdfast_with(&args, &[(name, "x")]), &[name, advice]);
     }
+    let warnings = variable("ETCD_LISTEN_CLIENT_URLS", "x").1;
+    assert!(
+        warnings.contains("is ignored: use HOLDFAST_NODE_CLIENT_ADDR"),
+        "{warnings}"
+    );
     // These environment variables belong to holdfastctl and to Kubernetes, not to the server.
     for name in [
         "HOLDFAST_ZONE",
