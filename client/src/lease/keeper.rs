@@ -6,8 +6,8 @@
 //!    0                   1/3 TTL: next renewal        9/10 TTL        received + TTL
 //! ```
 //!
-//! The time counts from when a renewal was sent, so a slow response cannot extend it. Each renewal is a separate call,
-//! with the same failover and hedging as a read.
+//! The time counts from when a renewal was sent, so a slow response cannot extend it. It runs on while the machine
+//! is suspended. Each renewal is a separate call, with the same failover and hedging as a read.
 
 use std::{
     sync::{
@@ -40,6 +40,8 @@ use crate::{
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a renewal waits for its gRPC stream to end. Dropping the stream earlier would need an HTTP/2 reset.
 const STREAM_END_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often a waiter looks at the clock. Timers stand still while the machine is suspended, but the lease runs out.
+const LOSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps a lease alive. Clones share one task, which stops when the last clone is dropped. The lease then expires.
 ///
@@ -155,7 +157,8 @@ impl LeaseKeeper {
                 return Ok(latest.response);
             }
             // Ignore the result: the next iteration checks both for a renewal and for expiry.
-            let _ = timeout_at(known.valid_until(), state.changed()).await;
+            let next_check = known.valid_until().min(Instant::now() + LOSS_CHECK_EVERY);
+            let _ = timeout_at(next_check, state.changed()).await;
         }
     }
 
@@ -229,6 +232,8 @@ pub(super) async fn renew(client: &Client, id: i64) -> Result<Renewal> {
 pub(crate) struct Renewal {
     /// When the successful attempt was sent.
     sent: Instant,
+    /// For how long the machine had been suspended by then.
+    suspended: Duration,
     pub(super) response: LeaseKeepAliveResponse,
 }
 
@@ -241,7 +246,8 @@ impl Renewal {
     /// Returns the time at which 90% of the TTL has passed. The other 10% allow for clock drift, and for the holder to
     /// stop.
     fn valid_until(&self) -> Instant {
-        self.sent + self.ttl() / 10 * 9
+        let slept = holdfast_clock::suspended() - self.suspended;
+        self.sent + (self.ttl() / 10 * 9).saturating_sub(slept)
     }
 }
 
@@ -257,6 +263,7 @@ impl Rpc for LeaseKeepAliveRequest {
     }
 
     async fn send(channel: Channel, request: Request<Self>) -> Result<Response<Renewal>, Status> {
+        let suspended = holdfast_clock::suspended();
         let sent = Instant::now();
         let mut request = request.map(tokio_stream::once);
         let metadata = request.metadata_mut();
@@ -266,6 +273,10 @@ impl Rpc for LeaseKeepAliveRequest {
         let response = responses.message().await?;
         let response = response.ok_or_else(|| Status::unavailable("the node closed the stream"))?;
         let _ = timeout(STREAM_END_TIMEOUT, responses.message()).await;
-        Ok(Response::new(Renewal { sent, response }))
+        Ok(Response::new(Renewal {
+            sent,
+            suspended,
+            response,
+        }))
     }
 }

@@ -113,7 +113,8 @@ async fn advance_while_busy() {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
     let now = NOW_NANOS.load(Ordering::Relaxed);
-    if now == 0 || clock != libc::CLOCK_MONOTONIC {
+    // The simulated machine is never suspended, so the two clocks agree.
+    if now == 0 || ![libc::CLOCK_MONOTONIC, libc::CLOCK_BOOTTIME].contains(&clock) {
         // SAFETY: the system call has the same contract as this function.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     }

@@ -54,10 +54,8 @@ impl AuthService {
     fn header_of(&self, keyspace: Option<&str>) -> Option<ResponseHeader> {
         let group = keyspace.and_then(|name| self.keyspaces.by_name(name));
         let (revision, term) = group.map_or((0, 0), |group| {
-            (
-                group.read().0.revisions.current,
-                group.leadership().borrow().term,
-            )
+            let (published, _) = group.read();
+            (published.revisions.current, published.term)
         });
         Some(self.replicas.header(revision, term))
     }

@@ -64,7 +64,7 @@ impl ClusterService {
     /// lower term.
     async fn header<T: Sync>(&self, request: &Request<T>) -> Option<ResponseHeader> {
         let term = match self.replicas.replica(request).await {
-            Ok(Ok(group)) => group.leadership().borrow().term,
+            Ok(Ok(group)) => group.applied_term(),
             Ok(Err(keyspace)) => self.forwarder.header_if_known(&keyspace).await.raft_term,
             Err(_) => 0,
         };
@@ -92,7 +92,7 @@ impl Cluster for ClusterService {
                 if linearizable {
                     keyspace::linearizable(&group, deadline::of_step(request.metadata())).await?;
                 }
-                group.leadership().borrow().term
+                group.applied_term()
             }
             // This node has no replica, so a node that has one must confirm the quorum.
             Ok(Err(keyspace)) => {

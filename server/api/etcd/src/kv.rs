@@ -162,7 +162,7 @@ impl KvService {
         };
         let mut held = self.reads.nothing(owner(&group, &request));
         let request = request.into_inner();
-        let term = group.leadership().borrow().term;
+        let term = group.applied_term();
         planted!(SerializableGoesBack => if shape.is_serializable() {
             let (revisions, view) = self::planted::kept_by_this_thread(&group);
             let stale = |reading: &Reading| read(&reading.of(&view), revisions, &request);

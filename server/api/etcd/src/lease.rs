@@ -223,7 +223,7 @@ impl Lease for LeaseService {
     ) -> Reply<LeaseLeasesResponse> {
         self.permit(&request, Mode::Read, None).await?;
         let (group, deadline) = self.admit(&request).await?;
-        let leadership = group.leadership();
+        let replica = group.clone();
         let read = self.read(group, deadline, |state, revisions| {
             let leases = mvcc::leases(state).map(|lease| {
                 let kept = state.keep(size_of::<LeaseStatus>());
@@ -233,7 +233,7 @@ impl Lease for LeaseService {
             Ok((revisions.current, leases.collect::<Result<Vec<_>, _>>()?))
         });
         let ((revision, leases), held) = read.await?;
-        let header = Some(self.replicas.header(revision, leadership.borrow().term));
+        let header = Some(self.replicas.header(revision, replica.applied_term()));
         let mut answer = Response::new(LeaseLeasesResponse { header, leases });
         held.until_sent(&mut answer);
         Ok(answer)

@@ -68,7 +68,7 @@ impl MaintenanceService {
     async fn header(&self, replica: &Result<Arc<Group>, String>) -> Option<ResponseHeader> {
         Some(match replica {
             Ok(group) => {
-                let term = group.leadership().borrow().term;
+                let term = group.applied_term();
                 self.replicas.header(group.read().0.revisions.current, term)
             }
             Err(keyspace) => self.forwarder.header_if_known(keyspace).await,
@@ -214,15 +214,17 @@ impl Maintenance for MaintenanceService {
         errors.extend(self.alarm_lines(group.keyspace()));
         let broken = group.raft().lost_acks();
         errors.extend(broken.iter().map(|broken| format!("holdfast: {broken}")));
-        let term = state.leadership.term;
         Ok(Response::new(StatusResponse {
-            header: Some(self.replicas.header(published.revisions.current, term)),
+            header: Some(
+                self.replicas
+                    .header(published.revisions.current, published.term),
+            ),
             db_size: bytes(size),
             // The space that a compaction would free is unknown, so report the whole size as in use.
             db_size_in_use: bytes(size),
             leader: leader.unwrap_or(0),
             raft_index: state.committed_index,
-            raft_term: term,
+            raft_term: state.leadership.term,
             raft_applied_index: published.index.unwrap_or(0),
             errors,
             is_learner: !state.voters.contains(&self.config.node.id),
@@ -289,14 +291,14 @@ impl Maintenance for MaintenanceService {
             self.reads.run(move |reading| {
                 let (published, view, _pin) = group.read_pinned();
                 let hashed = mvcc::hash(&reading.of(&view), published.revisions, at);
-                hashed.map(|(hash, at)| (hash, at, published.revisions))
+                hashed.map(|(hash, at)| (hash, at, published))
             })
         };
-        let (hash, hash_revision, revisions) =
+        let (hash, hash_revision, published) =
             hashed.await?.0.map_err(|e| large_reads::refused(&e))?;
-        let term = group.leadership().borrow().term;
+        let revisions = published.revisions;
         Ok(Response::new(HashKvResponse {
-            header: Some(self.replicas.header(revisions.current, term)),
+            header: Some(self.replicas.header(revisions.current, published.term)),
             hash,
             compact_revision: revisions.compact,
             hash_revision,

@@ -1,6 +1,9 @@
 //! A serializable read is refused if it would be staler than its client allows. Its response never understates the
 //! staleness.
 
+#[cfg(target_os = "linux")]
+mod suspension;
+
 use std::{
     sync::{
         Arc,

@@ -328,6 +328,14 @@ impl Group {
         self.replica.shared().read()
     }
 
+    /// Returns the term for the header of a response: that of the last applied entry. Call it before reading the state.
+    ///
+    /// A replica hears of an election before it has the writes of the earlier terms. Clients such as Patroni take a
+    /// response with the newest term as proof that it has them.
+    pub fn applied_term(&self) -> u64 {
+        self.replica.shared().applied_term()
+    }
+
     /// Like [`Self::read`], for a long read. Garbage collection keeps the visible versions until the pin is dropped.
     pub fn read_pinned(&self) -> (Published, View, Pin) {
         self.replica.shared().read_pinned()

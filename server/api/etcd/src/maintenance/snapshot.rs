@@ -108,11 +108,7 @@ pub(super) async fn answer(
     }
     let snapshot = service.backups.snapshot(&group, accounts, format).await;
     let (revision, pieces) = snapshot.map_err(not_saved)?;
-    let header = Some(
-        service
-            .replicas
-            .header(revision, group.leadership().borrow().term),
-    );
+    let header = Some(service.replicas.header(revision, group.applied_term()));
     let version = service.config.etcd.reported().to_string();
     let responses = pieces.map_ok(move |(blob, is_last)| SnapshotResponse {
         header,

@@ -218,7 +218,7 @@ impl Source {
 
     pub fn term(&self) -> u64 {
         match self {
-            Source::Local { group, .. } => group.leadership().borrow().term,
+            Source::Local { group, .. } => group.applied_term(),
             Source::Relay(relay) => relay.term,
         }
     }

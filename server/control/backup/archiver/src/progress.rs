@@ -139,7 +139,7 @@ impl Progress {
 
     pub fn report(&self) -> Archived {
         let state = self.state.lock();
-        let lag = state.marks.front().map(|(_, at)| at.elapsed());
+        let lag = state.marks.front().map(|(_, at)| holdfast_clock::age(*at));
         let lag = lag.unwrap_or_default();
         Archived {
             keyspace: self.keyspace.clone(),

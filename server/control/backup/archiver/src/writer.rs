@@ -98,7 +98,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Returns how long leaders have been writing or verifying this history, measured on their monotonic clocks.
     pub fn age_ms(&self) -> u64 {
-        (self.age.0).saturating_add(self.age.1.elapsed().as_millis() as u64)
+        (self.age.0).saturating_add(holdfast_clock::age(self.age.1).as_millis() as u64)
     }
 
     /// Returns a second pin at the last archived revision, and the digest there. `None` if the writer has no pin.

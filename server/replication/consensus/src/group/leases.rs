@@ -139,7 +139,7 @@ impl Leases {
                 return Ok(LeaseTimes {
                     times: vec![Time::default(); query.ids.len()],
                     revision: published.revisions.current,
-                    term: self.replica.leadership().borrow().term,
+                    term: published.term,
                 });
             }
         }

@@ -88,6 +88,8 @@ async fn round_unless_degraded(group: Weak<Group>) -> Result<(), GroupError> {
 
 impl Reads {
     pub(super) fn new(replica: Arc<Replica>, limits: &GroupLimits, group: Weak<Group>) -> Self {
+        // Suspensions are measured from the first call on.
+        holdfast_clock::suspended();
         let (raft, transport) = (replica.raft.clone(), replica.transport.clone());
         let read_confirmation = ReadConfirmation::new(replica.node_id, raft, transport);
         let index_batcher = {

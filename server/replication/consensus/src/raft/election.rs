@@ -136,7 +136,7 @@ impl RaftGroup {
             Some(false) => {
                 let data = self.raft.data_metrics();
                 let acked = data.borrow_watched().last_quorum_acked?;
-                Some(acked.into_inner().elapsed())
+                Some(super::runtime::age(acked.into_inner()))
             }
         }
     }

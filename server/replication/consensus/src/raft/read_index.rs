@@ -23,7 +23,7 @@ use std::time::Duration;
 use holdfast_planted::planted;
 use holdfast_proto::peer;
 use openraft::{
-    Instant as _, ReadPolicy,
+    ReadPolicy,
     async_runtime::WatchReceiver,
     errors::{LinearizableReadError, RaftError},
 };
@@ -158,7 +158,7 @@ impl RaftGroup {
             let age = if voters.is_quorum(|node| node == self.node_id) {
                 Duration::ZERO
             } else {
-                metrics.last_quorum_acked?.into_inner().elapsed()
+                super::runtime::age(metrics.last_quorum_acked?.into_inner())
             };
             (committed.index, metrics.current_term, age)
         };

@@ -134,6 +134,13 @@ impl AsyncRuntime for Runtime {
     }
 }
 
+/// Returns an upper bound on the time since one of openraft's instants, including any suspension of the machine.
+pub(super) fn age(at: TokioInstant) -> Duration {
+    let now = std::time::Instant::now();
+    let awake = at.elapsed();
+    now.checked_sub(awake).map_or(awake, holdfast_clock::age)
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;

@@ -68,7 +68,7 @@ impl Reads {
             let confirmation = self.confirmation.lock();
             confirmation.given.max(confirmation.quorum_read)
         };
-        given.is_some_and(|at| at.elapsed() <= age_max) && !self.leader_is_lost()
+        given.is_some_and(|at| holdfast_clock::age(at) <= age_max) && !self.leader_is_lost()
     }
 
     /// Returns whether no quorum has confirmed a leader for longer than an election takes. Returns true sooner if the

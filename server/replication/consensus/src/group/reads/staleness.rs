@@ -15,7 +15,7 @@
 //! half of the allowed age has passed. So in a steady stream of such requests, later ones need not wait.
 //!
 //! - A bound counts back from the moment when the node checks it, which is after the request was sent.
-//! - Ages are differences on the clock of one node. That clock does not count time in which the machine is suspended.
+//! - Ages are differences on the clock of one node. They include time in which the machine was suspended.
 
 use std::time::{Duration, Instant};
 
@@ -105,7 +105,7 @@ impl Reads {
     fn staleness_at(&self, now: Instant) -> Option<Duration> {
         let applied = self.replica.shared().applied_index();
         let shown = self.freshness.lock().shown(applied)?;
-        Some(now.saturating_duration_since(shown))
+        Some(now.saturating_duration_since(shown) + holdfast_clock::suspended_since(shown))
     }
 
     /// Waits until the local state has every write that was acknowledged more than `max` before this call. Returns an

@@ -109,3 +109,10 @@ async fn a_leader_that_is_a_quorum_by_itself_is_never_stale() {
     };
     assert_eq!(now(fresh).await.unwrap(), Duration::ZERO);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_term_of_a_header_rises_with_the_data_and_not_with_the_election() {
+    let node = follower([]).await;
+    assert_eq!(node.group.leadership().borrow().term, 1);
+    assert_eq!(node.group.applied_term(), 0, "no entry of term 1 is here");
+}

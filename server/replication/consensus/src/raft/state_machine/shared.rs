@@ -193,6 +193,11 @@ impl SharedState {
         self.published.borrow().index
     }
 
+    /// Returns the term of the last applied entry that readers can see.
+    pub fn applied_term(&self) -> u64 {
+        self.published.borrow().term
+    }
+
     /// Subscribes to changes of the applied position.
     pub fn watch(&self) -> Following {
         Following(self.published.subscribe())
