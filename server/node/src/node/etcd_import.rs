@@ -221,7 +221,14 @@ impl Import {
         if !dir.join(FILE).exists() {
             return Ok(None);
         }
-        Ok(read_json(&dir.join(FILE), FORMAT)?)
+        match read_json(&dir.join(FILE), FORMAT) {
+            // The node is a member by now. Without the record, it leaves any unfinished load to the other founders.
+            Err(error) if error.is_loss() && DataDir::has_identity(dir) => {
+                tracing::warn!(%error, "the record of the import from etcd is not used");
+                Ok(None)
+            }
+            read => Ok(read?),
+        }
     }
 
     /// Makes the node a founder of the cluster that the members agreed on, unless that is done. Sets earlier data

@@ -64,7 +64,11 @@ async fn apply_and_record(
         };
         tokio::task::block_in_place(|| write_json(dir, FILE, &record))
     };
-    let mut last = read_json::<Record>(&dir.join(FILE), FORMAT)?.map(|it| it.bytes_max);
+    let mut last = match read_json::<Record>(&dir.join(FILE), FORMAT) {
+        // A damaged file counts as missing, and is written again.
+        Err(error) if error.is_loss() => None,
+        read => read?.map(|it| it.bytes_max),
+    };
     let is_founder = context
         .registry
         .members

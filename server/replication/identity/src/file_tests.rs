@@ -17,9 +17,9 @@ fn a_flipped_bit_never_changes_what_is_read() {
     for name in [IDENTITY, PEERS] {
         let path = dir.path().join(name);
         let whole = fs::read(&path).unwrap();
-        for at in 0..whole.len() {
+        for (at, bit) in (0..whole.len()).flat_map(|at| [(at, 1), (at, 8)]) {
             let mut flipped = whole.clone();
-            flipped[at] ^= 1;
+            flipped[at] ^= bit;
             fs::write(&path, flipped).unwrap();
             let read =
                 read_json::<Identity>(&dir.path().join(IDENTITY), FORMAT).and_then(|identity| {
@@ -27,7 +27,10 @@ fn a_flipped_bit_never_changes_what_is_read() {
                 });
             match read {
                 Ok(read) => assert_eq!(read, written, "byte {at} of {name}"),
-                Err(error) => assert!(error.to_string().contains(name), "{error}"),
+                Err(error) => assert!(
+                    error.is_loss() && error.to_string().contains(name),
+                    "{error}"
+                ),
             }
         }
         fs::write(path, whole).unwrap();

@@ -312,7 +312,12 @@ pub fn read_json<T: DeserializeOwned>(
         Err(source) => return Err(at(path)(source)),
     };
     let path = path.to_path_buf();
-    // Check the format version first, because a newer format may have other fields and another checksum.
+    // The checksum comes first, because a flipped digit can look like a newer format.
+    if !checksum::is_valid(&String::from_utf8_lossy(&text)) {
+        let why = "it does not match its checksum".to_owned();
+        return Err(IdentityError::Damaged { path, why });
+    }
+    // A newer format may have other fields.
     if let Ok(Versioned { format: found }) = serde_json::from_slice(&text)
         && found > supported
     {
@@ -322,12 +327,12 @@ pub fn read_json<T: DeserializeOwned>(
             supported,
         });
     }
-    let why = match serde_json::from_slice(&text) {
-        Ok(value) if checksum::is_valid(&String::from_utf8_lossy(&text)) => return Ok(Some(value)),
-        Ok(_) => "it does not match its checksum".to_owned(),
-        Err(error) => error.to_string(),
-    };
-    Err(IdentityError::Damaged { path, why })
+    serde_json::from_slice::<T>(&text)
+        .map(Some)
+        .map_err(|error| IdentityError::Damaged {
+            path,
+            why: error.to_string(),
+        })
 }
 
 /// Writes `value` as JSON with a checksum. The file is replaced atomically and durably.

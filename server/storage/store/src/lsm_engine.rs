@@ -90,6 +90,11 @@ use super::{
 };
 use crate::limits;
 
+/// Returns whether `dir` holds a tree.
+pub(crate) fn holds_database(dir: &Path) -> Result<bool, EngineError> {
+    list::has_pointer(dir)
+}
+
 /// Opens LSM trees. All trees opened through one value or its clones share its caches.
 #[derive(Clone)]
 pub struct Lsm {

@@ -46,7 +46,7 @@ fn refusal(dir: &Path, path: &Path) -> EngineError {
 }
 
 #[test]
-fn every_flipped_bit_of_the_list_and_of_current_is_refused() {
+fn every_flipped_bit_of_the_list_and_of_current_is_damage() {
     let (dir, list) = small_tree();
     for path in [list, dir.path().join("current")] {
         let whole = fs::read(&path).unwrap();
@@ -57,7 +57,7 @@ fn every_flipped_bit_of_the_list_and_of_current_is_refused() {
         for (at, &byte) in whole.iter().enumerate() {
             for bit in 0..8 {
                 set(at, byte ^ 1 << bit);
-                refusal(dir.path(), &path);
+                assert!(refusal(dir.path(), &path).is_damage(), "byte {at}");
             }
             set(at, byte);
         }
@@ -103,6 +103,8 @@ fn a_newer_list_is_refused_with_both_formats() {
     let (dir, list) = small_tree();
     let mut bytes = fs::read(&list).unwrap();
     bytes[0] = 5;
+    let (number, _) = list::read(dir.path()).unwrap().unwrap();
+    fs::write(dir.path().join("current"), list::pointer_to(number, &bytes)).unwrap();
     fs::write(&list, bytes).unwrap();
     fs::write(list::table_path(dir.path(), 99), "unlisted").unwrap();
     let error = refusal(dir.path(), &list);

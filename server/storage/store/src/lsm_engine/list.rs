@@ -126,7 +126,13 @@ pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
             .get(section.pos() as usize..)?
             .get(..section.len() as usize)
     };
-    // The format comes first, because a newer format may define the checksum differently.
+    // The checksum comes first, because a flipped bit can look like a newer format.
+    if xxh3_128(&bytes) != checksum {
+        return Err(damaged(
+            &path,
+            format!("it does not match the checksum in {current}"),
+        ));
+    }
     if let Some(&[found]) = section("format_version")
         && found > FORMAT
     {
@@ -136,12 +142,6 @@ pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
             found: found.into(),
             supported: FORMAT.into(),
         });
-    }
-    if xxh3_128(&bytes) != checksum {
-        return Err(damaged(
-            &path,
-            format!("it does not match the checksum in {current}"),
-        ));
     }
     let values = decode_values(section(VALUES).unwrap_or_default());
     let list = section(TABLES).and_then(decode).zip(values);
@@ -201,7 +201,7 @@ pub(super) fn write(dir: &Path, number: u64, list: &List) -> Result<(), EngineEr
     write().map_err(|error| EngineError::io(&path, error))
 }
 
-fn pointer_to(number: u64, list: &[u8]) -> Vec<u8> {
+pub(super) fn pointer_to(number: u64, list: &[u8]) -> Vec<u8> {
     let checksum = xxh3_128(list).to_le_bytes();
     [&number.to_le_bytes()[..], &checksum, &[0]].concat()
 }

@@ -18,6 +18,7 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use super::{
@@ -25,7 +26,10 @@ use super::{
     file_ops::{at, remove_dir, sync_dir},
     import,
 };
-use crate::engine::{Engine, EngineError, OpenEngine};
+use crate::{
+    engine::{Engine, EngineError, OpenEngine},
+    lsm_engine, sled_engine,
+};
 
 pub(super) const CURRENT: &str = "CURRENT";
 const CURRENT_NEW: &str = "CURRENT.new";
@@ -121,10 +125,7 @@ impl Directory {
         if engine == opener.name() {
             return open(opener);
         }
-        let old = import::opener(engine).ok_or_else(|| StateError::UnknownEngine {
-            path: self.dir.join(CURRENT),
-            engine: engine.to_owned(),
-        })?;
+        let old = opener_named(engine, &path)?;
         let source = open(&*old)?;
         let new = self.begin(opener)?;
         import::copy(&*source, &*new.engine, &[])?;
@@ -297,6 +298,24 @@ impl Directory {
     fn marker(&self, number: u64) -> PathBuf {
         self.dir.join(format!("db-{number}.{BUILDING}"))
     }
+}
+
+/// Returns the engine that `CURRENT` names for the directory `database`.
+pub(super) fn opener_named(
+    engine: &str,
+    database: &Path,
+) -> Result<Arc<dyn OpenEngine>, StateError> {
+    if let Some(opener) = import::opener(engine) {
+        return Ok(opener);
+    }
+    let path = database.with_file_name(CURRENT);
+    // `CURRENT` has no checksum, so only the files tell a damaged name from the engine of a newer program.
+    if sled_engine::holds_database(database)? || lsm_engine::holds_database(database)? {
+        let reason = format!("it names the engine {engine:?}, but the files are of another one");
+        return Err(EngineError::Corrupt { path, reason }.into());
+    }
+    let engine = engine.to_owned();
+    Err(StateError::UnknownEngine { path, engine })
 }
 
 /// Returns the directory of the current database and the name of its engine, or `None` if there is none. Changes

@@ -32,3 +32,18 @@ fn an_older_layout_whose_pointer_is_wrong_is_kept() {
     drop(Database::open(dir.path(), options(Lsm::default())).unwrap());
     assert!(dir.path().join("broken-group-2/gen-1/db").exists());
 }
+
+#[test]
+fn a_flipped_bit_in_the_name_of_the_engine_is_damage() {
+    let engines = [|| options(Lsm::default()), || options(Sled::default())];
+    for (options, bit) in engines.into_iter().zip([0x01, 0x80]) {
+        let dir = tempfile::tempdir().unwrap();
+        drop(Database::open(dir.path(), options()).unwrap());
+        let current = dir.path().join("CURRENT");
+        let mut bytes = std::fs::read(&current).unwrap();
+        bytes["db-1 s".len()] ^= bit;
+        std::fs::write(&current, bytes).unwrap();
+        let (_, moved_aside) = Database::open(dir.path(), options()).unwrap();
+        assert!(moved_aside.unwrap().path.join("db-1").exists());
+    }
+}

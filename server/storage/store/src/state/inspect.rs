@@ -5,9 +5,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 use bytes::Bytes;
 use holdfast_mvcc::Reader;
 
-use super::{
-    MARK_KEY, Mark, StateError, catalogue, database, directory, generation::Prefix, import,
-};
+use super::{MARK_KEY, Mark, StateError, catalogue, database, directory, generation::Prefix};
 use crate::engine::{Engine, EngineError, OpenEngine, Progress};
 
 /// The state of one group as it is on disk.
@@ -24,14 +22,9 @@ pub struct StoredState {
 /// Returns the engine that created the database in `dir`, or `None` if there is no database.
 pub fn engine_of(dir: &Path) -> Result<Option<Arc<dyn OpenEngine>>, StateError> {
     let current = directory::current(dir)?;
-    current.map(|(_, name)| opener(dir, name)).transpose()
-}
-
-fn opener(dir: &Path, engine: String) -> Result<Arc<dyn OpenEngine>, StateError> {
-    import::opener(&engine).ok_or_else(|| StateError::UnknownEngine {
-        path: dir.join(directory::CURRENT),
-        engine,
-    })
+    current
+        .map(|(path, name)| directory::opener_named(&name, &path))
+        .transpose()
 }
 
 /// Verifies every file of the database in `dir`, and returns the states by group. Blocks on I/O.
@@ -45,7 +38,7 @@ pub fn inspect(
     let Some((path, name)) = directory::current(dir)? else {
         return Ok(BTreeMap::new());
     };
-    let engine = opener(dir, name)?.open_verified(&path, scratch, progress)?;
+    let engine = directory::opener_named(&name, &path)?.open_verified(&path, scratch, progress)?;
     let engine: Arc<dyn Engine> = engine.into();
     catalogue::read_format(&path, &*engine)?;
     let mut states = BTreeMap::new();
