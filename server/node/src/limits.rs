@@ -103,6 +103,12 @@ pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 pub const ACKED_SAVED_EVERY: Duration = Duration::from_secs(2);
 /// Time between two checks that the files of the data directory are still in place.
 pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// How long obsolete files stay after another program has begun to copy the data directory. That suffices for 8 GiB at
+/// 10 MiB/s. At the bound, or once half of the free disk space is used: they are deleted, and the copy fails.
+pub const LIVE_COPY_TIME_MAX: Duration = Duration::from_mins(15);
+/// The copies of the data directory that a node recognizes when they are written back. At the bound: the oldest is
+/// forgotten.
+pub const LIVE_COPIES_MAX: usize = 64;
 /// Time between two heartbeats of the event loop. A stall is measured from the last heartbeat.
 pub const EVENT_LOOP_BEAT_INTERVAL: Duration = holdfast_host::limits::TICK_GRAIN;
 /// Time between two checks of the free disk space.

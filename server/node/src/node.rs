@@ -59,6 +59,7 @@ mod groups;
 mod joining;
 mod leaving;
 mod lifecycle;
+mod live_copies;
 mod lost_files;
 mod lost_state;
 mod opening;

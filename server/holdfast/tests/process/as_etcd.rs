@@ -3,6 +3,8 @@
 mod certificates;
 mod flags;
 mod founding;
+#[cfg(target_os = "linux")]
+mod live_copy;
 mod members;
 mod needs_etcd;
 

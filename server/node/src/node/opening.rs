@@ -21,7 +21,7 @@ use super::{
     disk_space,
     error::RunError,
     groups::{OpenState, Opened},
-    lost_files,
+    live_copies, lost_files,
     stopped::StoppedNode,
 };
 use crate::limits;
@@ -55,6 +55,13 @@ impl Inner {
             && !holdfast_planted::skips_data_loss_checks()
         {
             return Err(RunError::StaysOut(why));
+        }
+        // A node with peers gets the later writes back from them.
+        if self.transport.peer_ids().is_empty() {
+            live_copies::finish_write_back(data).map_err(|source| RunError::Directory {
+                path: log_dir.clone(),
+                source,
+            })?;
         }
         let log_options = LogOptions {
             stall_monitor: self.stall_monitor.clone(),
@@ -95,6 +102,11 @@ impl Inner {
             path: data.path().to_path_buf(),
             source,
         })?;
+        if config.etcd_directory.is_some()
+            && let Err(error) = live_copies::watch(self)
+        {
+            tracing::warn!(%error, "copies of the data directory are not noticed, so a slow one can fail");
+        }
         tracing::info!(elapsed = ?began.elapsed(), groups = groups.len(), "state opened");
         Ok(Opened {
             log,

@@ -104,6 +104,9 @@ pub trait Engine: Send + Sync {
     /// Allows the engine to keep large values apart from their keys. Older Holdfast versions cannot read that format.
     fn separate_values(&self) {}
 
+    /// Starts or stops keeping the files that the engine no longer needs. Stopping deletes them.
+    fn keep_files(&self, _keeps: bool) {}
+
     /// Lets the engine remove a group's garbage below the revisions in `floor`, at any later time. The state that
     /// allows this floor must be durable. Returns false if the engine cannot do that, and the caller must delete the
     /// garbage.

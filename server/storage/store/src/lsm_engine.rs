@@ -320,6 +320,10 @@ impl Engine for LsmEngine {
         self.compactor.wake();
     }
 
+    fn keep_files(&self, keeps: bool) {
+        self.tree.keep_files(keeps);
+    }
+
     fn set_floor(&self, group: Prefix, floor: Floor) -> bool {
         self.tree.floors.lock().insert(group, floor);
         self.tree.garbage.lock().suspects.insert(group);

@@ -233,6 +233,18 @@ impl Log {
         recovery::verify(dir)
     }
 
+    /// Ends the closed log in `dir` with the segment `last`, by moving all later segments into the directory `aside`.
+    /// Does nothing if that segment is gone.
+    pub fn move_segments_after(dir: &Path, last: u64, aside: &Path) -> io::Result<()> {
+        segment::move_after(dir, last, aside)
+    }
+
+    /// Returns the number of the segment that is being written.
+    pub fn last_segment(&self) -> u64 {
+        let segments = self.shared.segments.read();
+        segments.last_key_value().map_or(0, |(number, _)| *number)
+    }
+
     /// Returns the log of one group. The first call with an id creates the group. The id must not be 0.
     pub fn group(&self, id: u64) -> Result<GroupLog, GroupDropped> {
         assert_ne!(id, 0, "group 0 stands for the log itself");

@@ -4,25 +4,26 @@ use std::{fs, process::Command};
 
 use super::*;
 
-/// Once the file `$SUSPENDED` exists, the clock that counts suspensions is an hour ahead of the monotonic one.
+/// Each byte of the file `$SUSPENDED` puts the clock that counts suspensions an hour ahead of the monotonic one.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <time.h>
-#include <unistd.h>
 int clock_gettime(clockid_t clock, struct timespec *time) {
   static int (*true_clock)(clockid_t, struct timespec *);
   if (!true_clock) true_clock = dlsym(RTLD_NEXT, "clock_gettime");
   int result = true_clock(clock, time);
-  if (clock == CLOCK_BOOTTIME && access(getenv("SUSPENDED"), F_OK) == 0) time->tv_sec += 3600;
+  struct stat file;
+  if (clock == CLOCK_BOOTTIME && stat(getenv("SUSPENDED"), &file) == 0) time->tv_sec += 3600 * file.st_size;
   return result;
 }"#;
 
 #[test]
 fn a_resumed_leader_or_follower_counts_the_time_for_which_it_was_suspended() {
     crate::harness::run(async |rng| {
-        let mut cluster = Cluster::new(rng, 5, |_| {});
+        let mut cluster = Cluster::new(rng, 3, |_| {});
         let [source, library, suspended] =
             ["clock.c", "clock.so", "suspended"].map(|name| cluster.dir().join(name));
         fs::write(&source, LIBRARY).unwrap();
@@ -36,20 +37,24 @@ fn a_resumed_leader_or_follower_counts_the_time_for_which_it_was_suspended() {
             });
         }
         cluster.until_leaders().await;
-        let leader = cluster.leader().await;
-        // These two are a minority, so the follower hears only what the leader knew before.
-        let resumed = [leader, cluster.others(leader)[0]];
-        for id in resumed {
-            let fresh = async || ask(cluster.node(id).kv(), read(Some("0ms"), false)).await;
-            until_ok("a fresh read", fresh).await;
-        }
-        for id in (1..=5).filter(|id| !resumed.contains(id)) {
-            cluster.node(id).pause();
-        }
-        fs::write(&suspended, "").unwrap();
-        for id in resumed {
-            let answer = ask(cluster.node(id).kv(), read(Some("10m"), false)).await;
+        for hours in [1, 2] {
+            let leader = cluster.leader().await;
+            let id = if hours == 1 {
+                leader
+            } else {
+                cluster.others(leader)[0]
+            };
+            let node = cluster.node(id);
+            until_ok("a fresh read", async || {
+                ask(node.kv(), read(Some("0ms"), false)).await
+            })
+            .await;
+            let others = Vec::from_iter(cluster.others(id).into_iter().map(|it| cluster.node(it)));
+            others.iter().for_each(|it| it.pause());
+            fs::write(&suspended, "h".repeat(hours)).unwrap();
+            let answer = ask(node.kv(), read(Some("10m"), false)).await;
             assert_eq!(answer.unwrap_err().code(), Code::Unavailable, "node {id}");
+            others.iter().for_each(|it| it.resume());
         }
     });
 }

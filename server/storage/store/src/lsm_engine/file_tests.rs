@@ -112,6 +112,18 @@ fn a_newer_list_is_refused_with_both_formats() {
     assert_mentions(&error, "format 5, this version reads format 4");
 }
 
+#[test]
+fn no_file_vanishes_while_files_are_kept_and_the_obsolete_ones_go_afterwards() {
+    let (dir, list) = small_tree();
+    let engine = open(dir.path()).unwrap();
+    engine.keep_files(true);
+    engine.tree.release(b"a", b"z").unwrap();
+    let obsolete = [list, list::table_path(dir.path(), 0)];
+    assert!(obsolete.iter().all(|path| path.exists()));
+    engine.keep_files(false);
+    assert!(!obsolete.iter().any(|path| path.exists()));
+}
+
 fn open_with_the_crate(dir: &Path) -> AnyTree {
     let counter = SequenceNumberCounter::default;
     Config::new(dir, counter(), counter()).open().unwrap()

@@ -47,6 +47,24 @@ pub(super) struct GarbageRequests {
     pub(super) waiting: Vec<oneshot::Sender<()>>,
 }
 
+/// A file that the tree no longer needs. Dropping the value deletes the file.
+enum Obsolete {
+    /// lsm-tree deletes the file after its last reader.
+    Table {
+        _handle: Table,
+    },
+    List(PathBuf),
+}
+
+impl Drop for Obsolete {
+    fn drop(&mut self) {
+        if let Self::List(path) = self {
+            // If this fails, the next start removes the file.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
 /// An open tree. Locks are taken in the order of the fields.
 pub(super) struct Tree {
     pub(super) dir: PathBuf,
@@ -57,6 +75,8 @@ pub(super) struct Tree {
     pub(super) sequence: Mutex<u64>,
     /// The numbers of the files on disk that list the tree's tables, ascending. Locked while the list is replaced.
     lists: Mutex<Vec<u64>>,
+    /// The obsolete files that stay for a copy of the directory. `None` while they are deleted at once.
+    kept: Mutex<Option<Vec<Obsolete>>>,
     /// The current tables. The lock is never held during I/O, so a stalled write does not stall readers.
     levels: RwLock<Arc<Levels>>,
     pub(super) stem_filters: StemFilters,
@@ -105,6 +125,7 @@ impl Tree {
             removing: Mutex::new(()),
             sequence: Mutex::new(0),
             lists: Mutex::new(vec![number]),
+            kept: Mutex::default(),
             levels: RwLock::default(),
             stem_filters: StemFilters::default(),
             sizes: Sizes::default(),
@@ -244,16 +265,32 @@ impl Tree {
         self.stem_filters.forget(removed, &after);
         self.sizes.keep_only(|id| listed.contains(&id));
         *self.levels.write() = Arc::new(after);
+        let mut obsolete = Vec::new();
         for table in before.files().filter(|table| !listed.contains(&table.id())) {
             table.is_deleted.store(true, Ordering::Release);
+            obsolete.push(Obsolete::Table {
+                _handle: table.clone(),
+            });
         }
-        for old in lists.extract_if(.., |list| *list != number) {
-            // If this fails, the next start removes the file.
-            let _ = fs::remove_file(list::path(&self.dir, old));
+        let old_lists = lists.extract_if(.., |list| *list != number);
+        obsolete.extend(old_lists.map(|old| Obsolete::List(list::path(&self.dir, old))));
+        if let Some(kept) = &mut *self.kept.lock() {
+            kept.append(&mut obsolete);
         }
         // Unlock first: dropping the old set of tables deletes large files, and a batch must not wait for that.
         drop(lists);
         Ok(())
+    }
+
+    /// See [`crate::engine::Engine::keep_files`].
+    pub(super) fn keep_files(&self, keeps: bool) {
+        if keeps {
+            self.kept.lock().get_or_insert_default();
+        } else {
+            // Delete the files without the lock, which each commit needs.
+            let released = self.kept.lock().take();
+            drop(released);
+        }
     }
 
     /// Returns the path of a missing file that the next start would need, if there is one.

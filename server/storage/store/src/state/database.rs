@@ -234,6 +234,12 @@ impl Database {
         self.inner.shared.engine.separate_values();
     }
 
+    /// Starts or stops keeping the files that the engine no longer needs, so that another program can copy the
+    /// directory. Stopping deletes them, and blocks on I/O.
+    pub fn keep_files(&self, keeps: bool) {
+        self.inner.shared.engine.keep_files(keeps);
+    }
+
     /// Returns the path of a database file that was deleted or replaced since it was opened, if any. Blocks on I/O.
     pub fn lost_file(&self) -> Option<PathBuf> {
         let Inner {
