@@ -1,5 +1,6 @@
 //! `holdfast init`, without running nodes. `docs::getting_started` starts a cluster from its files.
 
+mod encodings;
 mod install;
 mod revocations;
 
