@@ -68,15 +68,15 @@ async fn has_users(root: &Client, snapshot: &[u8]) -> bool {
 }
 
 /// Asks for a snapshot of `orders` as etcd's clients do.
-async fn stock_snapshot(channel: Channel, token: &str) -> Vec<u8> {
+async fn stock_snapshot(channel: Channel, token: &str) -> Result<Vec<u8>, tonic::Status> {
     let request = with_metadata(SnapshotRequest {}, &[(TOKEN, token), (KEYSPACE, "orders")]);
     let mut client = MaintenanceClient::new(channel);
-    let mut pieces = succeeds(client.snapshot(request)).await;
+    let mut pieces = client.snapshot(request).await?.into_inner();
     let mut bytes = Vec::new();
     while let Some(piece) = pieces.message().await.unwrap() {
         bytes.extend(piece.blob);
     }
-    bytes
+    Ok(bytes)
 }
 
 fn as_etcd(config: &mut Config) {
@@ -158,7 +158,7 @@ mod needs_etcd {
 
     #[test]
     #[ignore = "needs etcdctl and etcdutl in PATH"]
-    fn etcdctl_saves_with_backup_or_own() {
+    fn etcd_gets_the_users_of_a_snapshot_unless_its_owner_leaves_them_out() {
         run(async |rng| {
             let (cluster, root) = start(rng, 1, as_etcd).await;
             add_holders(&root).await;
@@ -167,11 +167,20 @@ mod needs_etcd {
                 .unwrap();
             root.put("k", "v").await.unwrap();
             let url = cluster.node(1).client_url();
-            for user in ["backup", "own"] {
-                let save =
-                    format!("--endpoints {url} --user {user}:{PASSWORD} snapshot save {user}");
+            let holdfastctl = holdfast_testing::program("holdfastctl");
+            for (user, saver, flags) in [
+                ("backup", "etcdctl", ""),
+                (
+                    "own",
+                    holdfastctl.to_str().unwrap(),
+                    " --format etcd --no-users",
+                ),
+            ] {
+                let save = format!(
+                    "--endpoints {url} --user {user}:{PASSWORD} snapshot save {user}{flags}"
+                );
                 let restore = format!("snapshot restore {user} --data-dir {user}.etcd");
-                for (program, line) in [("etcdctl", save), ("etcdutl", restore)] {
+                for (program, line) in [(saver, save), ("etcdutl", restore)] {
                     let mut command = tokio::process::Command::new(program);
                     command.args(line.split(' ')).current_dir(cluster.dir());
                     let output = command.output().await.unwrap();
@@ -307,8 +316,13 @@ mod slow {
                 assert_denied(own.get("k").await);
                 assert_denied(owner.compact(1).await);
                 assert_denied(owner.snapshot().await);
-                assert!(!has_users(&root, &stock_snapshot(node.channel(), &of_owner).await).await);
-                assert!(has_users(&root, &stock_snapshot(node.channel(), &of_saver).await).await);
+                let refusal = stock_snapshot(node.channel(), &of_owner).await;
+                assert_error(refusal, "needs the right backup");
+                let mut pieces = own.snapshot().await.unwrap();
+                let header = pieces.message().await.unwrap().unwrap();
+                assert!(header.starts_with(b"HFBACKUP") && !has_users(&root, &header).await);
+                let saved = stock_snapshot(node.channel(), &of_saver).await.unwrap();
+                assert!(has_users(&root, &saved).await);
 
                 let mut http = Http::connect(node).await;
                 for (extra, status) in [
@@ -347,9 +361,12 @@ mod slow {
             let written = root.keyspace("orders").unwrap().get("k").await.unwrap();
             let compact = format!("compact {}", written.kvs[0].mod_revision);
             ctl(&cluster, "own", &compact).await;
-            ctl(&cluster, "own", "snapshot save one").await;
-            let said = ctl(&cluster, "own", "snapshot save etcd --format etcd").await;
+            let said = ctl(&cluster, "own", "snapshot save one").await;
             assert!(said.contains("has no users"), "{said}");
+            assert!(!has_users(&root, &fs::read(cluster.dir().join("one")).unwrap()).await);
+            let line = "snapshot save etcd --format etcd";
+            refused(&cluster, "own", line, 1, "--no-users").await;
+            ctl(&cluster, "own", &format!("{line} --no-users")).await;
             assert!(!has_users(&root, &fs::read(cluster.dir().join("etcd")).unwrap()).await);
             refused(
                 &cluster,
