@@ -218,3 +218,6 @@ impl Draw {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
