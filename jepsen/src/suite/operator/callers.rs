@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use holdfast_client::proto::etcdserverpb::{
     RangeRequest, SnapshotRequest, WatchResponse, maintenance_client::MaintenanceClient,
 };
+use holdfast_client::proto::v1::StaleRights;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Streaming;
 
@@ -38,7 +39,7 @@ pub struct Callers {
 }
 
 impl Callers {
-    /// Tries every proof on these nodes, and compares the answers with the model.
+    /// Tries every proof on these nodes, and compares the answers with the model. All but the first may be cut off.
     pub async fn check(
         &mut self,
         clients: &mut Clients,
@@ -72,6 +73,10 @@ impl Callers {
                 || attempt.0 == Proof::None
                 || rights.is_revoked(&attempt.0);
             if is_telling && !is_broken {
+                // A keyspace can choose that a node which is cut off goes on with the rights that it knew.
+                let settings = view.keyspaces.get(&attempt.2).map(|it| &it.settings);
+                let serves = settings.is_some_and(|it| it.stale_rights() == StaleRights::Serve);
+                let nodes = if serves { &nodes[..1] } else { nodes };
                 let ways = nodes.iter().map(|node| way_of(clients, *node, &attempt.0));
                 tries.extend(ways.map(|way| (way, attempt)));
             }

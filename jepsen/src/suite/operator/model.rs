@@ -202,6 +202,11 @@ impl Model {
             }
             Outcome::InDoubt | Outcome::Refused => {}
         }
+        for intent in &self.in_doubt {
+            if let Intent::Grant(facts) = intent {
+                facts.iter().for_each(|it| self.rights.grant(it.clone()));
+            }
+        }
         let may_open = self
             .in_doubt
             .contains(&Intent::Revoke(Fact::Authentication));

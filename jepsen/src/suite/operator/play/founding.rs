@@ -83,17 +83,21 @@ impl Play<'_> {
         self.check_unchanged().await
     }
 
-    /// Runs a command of the set-up. It is repeated if its outcome is in doubt.
+    /// Runs a command of the set-up. On a busy machine, that can take several attempts.
     async fn prepare(&mut self, line: &str) -> anyhow::Result<()> {
         let words: Vec<&str> = line.split(' ').collect();
-        let first = self.ctl(&words).await?;
-        if first.outcome != Outcome::Done {
-            let second = self.ctl(&words).await?;
-            if second.outcome != Outcome::Done && first.outcome != Outcome::InDoubt {
-                bail!("holdfastctl {line}: {}", second.output);
+        let (begun, mut may_be_done) = (Instant::now(), false);
+        loop {
+            let ended = self.ctl(&words).await?;
+            match ended.code {
+                Some(0) => return Ok(()),
+                Some(1) if may_be_done => return Ok(()),
+                Some(3 | 4 | 7) if begun.elapsed() < PATIENCE => {
+                    may_be_done |= ended.code != Some(4)
+                }
+                _ => bail!("holdfastctl {line}: {}", ended.output),
             }
         }
-        Ok(())
     }
 
     async fn add_users(&mut self) -> anyhow::Result<()> {
@@ -117,7 +121,6 @@ impl Play<'_> {
         }
         self.prepare("auth enable").await?;
         self.clients.sign_in().await;
-        self.model.rights.is_protected = true;
         for fact in self.look().await?.facts {
             self.model.rights.grant(fact);
         }
