@@ -34,5 +34,5 @@ pub use joining::never_rejoin;
 pub use load::Load;
 pub use node::{Node, channel, within};
 pub use process::{Process, holdfast_command, signal};
-pub use runner::{MACHINE, run, run_alone, run_sequences};
+pub use runner::{MACHINE, run, run_alone};
 pub use wire::{Ending, Wire};

@@ -19,7 +19,6 @@ mod overrides;
 mod plans;
 mod restores;
 mod saving;
-mod sequences;
 mod speed;
 mod store;
 mod tokens;

@@ -1,7 +1,7 @@
 //! An operator makes mistakes with disks and addresses, and the real cluster survives them.
 //!
-//! The first tests simulate one known mistake each. The last one simulates random sequences. [`site`] checks the same
-//! rules in all of them:
+//! Each test makes one known mistake, and reads what the nodes advise. `holdfast-jepsen suite operator` draws sequences
+//! of mistakes. [`site`] checks the same rules in all tests:
 //!
 //! - No copy of a node, and no node of another cluster, interrupts a working quorum.
 //! - No second cluster serves beside a quorum that can reach it.
@@ -14,7 +14,7 @@ mod recoveries;
 mod site;
 
 use self::{
-    plan::{Mistake, Plan, Shape},
+    plan::{Mistake, Shape},
     site::Site,
 };
 use crate::harness::run;
@@ -24,7 +24,6 @@ const STEPS: &str = "Put the right data directory back";
 
 mod slow {
     use super::*;
-    use crate::harness::run_sequences;
 
     #[test]
     #[ignore = "slow"]
@@ -93,25 +92,6 @@ mod slow {
             site.until_all_serve_the_real_cluster().await;
             site.until_settled().await;
             site.move_with_original_directory(1);
-            site.finish().await;
-        });
-    }
-
-    /// `HOLDFAST_TEST_MISTAKES=FIRST..END` selects the seeds.
-    #[test]
-    #[ignore = "slow"]
-    fn random_mistakes_lose_nothing() {
-        run_sequences("HOLDFAST_TEST_MISTAKES", 0..3, play);
-    }
-
-    fn play(seed: u64) {
-        let plan = Plan::random(seed);
-        println!("sequence {seed}: {plan:?}");
-        run(async |rng| {
-            let mut site = Site::build(rng, plan.shape).await;
-            for (mistake, machines) in &plan.steps {
-                site.play(*mistake, machines).await;
-            }
             site.finish().await;
         });
     }

@@ -35,7 +35,7 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
     ("the checker of backups reads every revision from the archive, without a key", &[
         "backup-mode", "backup-encrypt-to",
     ]),
-    ("they act before a cluster serves; the random sequences of restores test them", &[
+    ("they act before a cluster serves; the suite operator and the tests of restores try them", &[
         "restore-from", "restore-at", "restore-history", "restore-identity", "restore-allow-earlier",
         "restore-allow-incomplete",
         "restore-default-settings", "restore-lift-zones",

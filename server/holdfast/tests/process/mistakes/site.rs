@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::{
     machines::{Addresses, Label, Process, State, name},
-    plan::{Foreign, Mistake, Shape},
+    plan::{Mistake, Shape},
 };
 use crate::{
     crashes::steps::until_ok,
@@ -36,7 +36,6 @@ const REASON_LASTS: Duration = Duration::from_millis(1_500);
 struct Disks {
     right: PathBuf,
     old: PathBuf,
-    foreign: PathBuf,
     /// The wrong data directories, such as old copies, that the machine has been started with. Oldest first.
     previous: Vec<PathBuf>,
 }
@@ -57,7 +56,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// Starts the cluster under test. If `shape` has a foreign cluster, first runs that one to get its directories.
+    /// Starts the cluster under test.
     pub async fn build(rng: &mut StdRng, shape: Shape) -> Self {
         let mut site = Self {
             processes: (0..shape.machines).map(|_| None).collect(),
@@ -71,17 +70,6 @@ impl Site {
             rng: StdRng::from_rng(rng),
             workdir: Workdir::new(),
         };
-        if let Some(foreign) = shape.foreign {
-            site.found().await;
-            site.stop(&site.all());
-            site.acknowledged.clear();
-            for disks in &mut site.disks {
-                disks.foreign = disks.right.clone();
-            }
-            if foreign == Foreign::OtherAddresses {
-                site.addresses = Addresses::new(rng, shape.machines);
-            }
-        }
         site.found().await;
         site.stop(&site.all());
         for machine in site.all() {
@@ -184,10 +172,7 @@ impl Site {
         let mut mounts = Vec::new();
         for (at, &machine) in machines.iter().enumerate() {
             let next = machines[(at + 1) % machines.len()];
-            mounts.push((
-                machine,
-                self.choose(mistake, machine, next, &mounted[machine]),
-            ));
+            mounts.push((machine, self.choose(mistake, machine, next)));
         }
         // If the directory is taken from another machine, that machine is left with an empty directory.
         for other in self.all().into_iter().filter(|it| !machines.contains(it)) {
@@ -205,20 +190,12 @@ impl Site {
     }
 
     /// Returns the data directory that `machine` starts with after the operator's `mistake`, such as an old copy.
-    fn choose(&mut self, mistake: Mistake, machine: usize, next: usize, had: &Path) -> PathBuf {
+    fn choose(&mut self, mistake: Mistake, machine: usize, next: usize) -> PathBuf {
         let disks = &self.disks[machine];
-        let is_wrong = |dir: &&PathBuf| **dir != disks.right && **dir != had;
-        let previous = disks.previous.iter().rfind(is_wrong).cloned();
-        let dir = match (mistake, previous) {
-            (Mistake::PutBack | Mistake::ExchangeAddresses, _) => return disks.right.clone(),
-            (Mistake::Swap, _) => return self.disks[next].right.clone(),
-            (Mistake::Move, _) => {
-                self.addresses.change(&mut self.rng, machine);
-                return had.to_owned();
-            }
-            (Mistake::Previous, Some(previous)) => previous,
-            (Mistake::Old | Mistake::RollBack, _) => self.copy(machine, "old", disks.old.clone()),
-            (Mistake::Foreign, _) => self.copy(machine, "foreign", disks.foreign.clone()),
+        let dir = match mistake {
+            Mistake::PutBack | Mistake::ExchangeAddresses => return disks.right.clone(),
+            Mistake::Swap => return self.disks[next].right.clone(),
+            Mistake::Old | Mistake::RollBack => self.copy(machine, "old", disks.old.clone()),
             _ => self.new_dir(machine, "empty"),
         };
         self.disks[machine].previous.push(dir.clone());
