@@ -50,7 +50,7 @@ pub enum KeyspaceCommand {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Delete a keyspace and all its data permanently
+    /// Delete a keyspace and all its data permanently, and end the permissions and rights that name it
     Drop {
         /// Name of the keyspace
         name: String,
