@@ -5,7 +5,7 @@
 //!
 //! - A new member is a learner until it has become a voter. Only then does a promotion succeed.
 //! - A reader is always a learner, and an arbiter has no client URL. So clients that sync their endpoints use neither.
-//! - A removed member that still runs is listed until it is no longer a voter. Only then does the removal succeed.
+//! - A removed member is listed while a quorum counts on its vote. Only after that does the removal succeed.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl ClusterService {
     }
 
     fn is_listed(&self, member: &v1::Member) -> bool {
-        !member.is_departing() || self.membership.is_working_voter(member.id)
+        !member.is_departing() || self.membership.is_still_needed(member.id)
     }
 
     /// Builds the header for a membership change. It has the keyspace's term, because clients discard a response with a
@@ -171,7 +171,7 @@ impl Cluster for ClusterService {
         let is_late = tokio::time::timeout_at(before(deadline).into(), gone)
             .await
             .is_err();
-        if is_late && self.membership.is_working_voter(id) {
+        if is_late && self.membership.is_still_needed(id) {
             // The member's removal continues in the background, and the request can be repeated.
             return Err(status::group(&GroupError::TimedOut));
         }

@@ -78,15 +78,9 @@ impl Recorder for Remote {
         Box::pin(async move {
             self.client
                 .admin()
-                .create_keyspace(&name, settings.clone())
-                .await?;
-            // Clear the survival goal that was set by default, or the next restore would treat it as an operator's
-            // choice.
-            self.client
-                .admin()
-                .alter_keyspace(&name, settings, &["survive"])
-                .await?;
-            Ok(())
+                .create_keyspace(&name, settings)
+                .await
+                .map(drop)
         })
     }
 

@@ -113,7 +113,7 @@ impl Membership {
 
     /// Returns whether some keyspace still counts on the vote of a departing member, as far as this node knows. Until
     /// that ends, the member must not be reported as removed.
-    pub fn is_working_voter(&self, id: NodeId) -> bool {
+    pub fn is_still_needed(&self, id: NodeId) -> bool {
         let (system, contents) = (self.registry.system_keyspace(), self.registry.known());
         let roster = self.registry.members.now();
         let is_up = self.placement.observer.cluster().is_up(id);
