@@ -222,8 +222,15 @@ async fn auth(client: &Client, command: AuthCommand, screen: &mut Screen) -> Res
                 let why = "the user root does not exist; add it with `holdfastctl user add root`";
                 return Err(Failure::Stopped(Code::Failed, why.to_owned()));
             }
+            let roles = client.admin().user_get(ROOT).await?;
+            let had_role = roles.iter().any(|role| role == ROOT);
             client.admin().user_grant_role(ROOT, ROOT).await?;
-            client.admin().auth_enable().await?;
+            match client.admin().auth_enable().await.map_err(Failure::from) {
+                Err(failure) if !had_role => {
+                    return Err(failure.after("the user root has got the role root"));
+                }
+                enabled => enabled?,
+            }
             done(screen, "Authentication Enabled".to_owned())
         }
         AuthCommand::Disable => {

@@ -7,7 +7,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
-use super::operate::StartCommand;
+use super::operate::{StartCommand, forced_losses};
 use crate::{
     args::lease_id,
     etcdctl,
@@ -69,7 +69,12 @@ pub async fn run(
             learner,
         } => return add(client, &name, urls.peer_urls, learner, screen).await,
         MemberCommand::Remove(MemberId { id }) => {
+            let mut losses = Vec::new();
+            if client.server_kind() == ServerKind::Holdfast {
+                losses = forced_losses(client, id, true).await;
+            }
             let answer = client.admin().member_remove(id).await?;
+            losses.into_iter().for_each(warn);
             (id, "removed from", answer.header, answer.members)
         }
         MemberCommand::Update { member, urls } => {

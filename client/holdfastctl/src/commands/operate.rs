@@ -32,6 +32,7 @@ use clap::Subcommand;
 use holdfast_client::Client;
 
 pub(super) use self::{
+    node::forced_losses,
     start_command::StartCommand,
     {notes::Notes, start_command::quote},
 };

@@ -11,6 +11,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
+pub use self::departure::forced_losses;
 use self::{departure::Departure, member_list::Listed};
 use super::{autopilot::pause_note, start_command::host_and_port, waiting::WaitArgs};
 use crate::{

@@ -23,6 +23,27 @@ pub struct Departure {
     pub dry_run: bool,
 }
 
+/// Returns a line for each keyspace that loses something if this node is forced out. It is empty if the cluster has no
+/// plan for that.
+pub async fn forced_losses(client: &Client, id: u64, is_removal: bool) -> Vec<String> {
+    let forced = Departure {
+        force: true,
+        dry_run: false,
+    };
+    let effects = forced.plan(client, id, is_removal).await;
+    let effects = effects.unwrap_or_default().into_iter();
+    let harmed = effects.filter(|it| !it.losses.is_empty());
+    harmed
+        .map(|it| {
+            format!(
+                "warning: keyspace {}: {}",
+                it.keyspace,
+                it.losses.join("; ")
+            )
+        })
+        .collect()
+}
+
 impl Departure {
     async fn plan(
         self,
@@ -41,21 +62,16 @@ impl Departure {
     /// Asks the cluster to drain or remove a node, and prints what each keyspace loses by that.
     pub async fn request(self, client: &Client, id: u64, is_removal: bool) -> Result<(), Error> {
         // Without `force`, the cluster refuses any loss. If it refuses the plan, the request gets the same answer.
-        let mut effects = Vec::new();
+        let mut losses = Vec::new();
         if self.force {
-            effects = self.plan(client, id, is_removal).await.unwrap_or_default();
+            losses = forced_losses(client, id, is_removal).await;
         }
         if is_removal {
             client.admin().remove_node(id, self.force).await?;
         } else {
             client.admin().drain_node(id, self.force).await?;
         }
-        for effect in effects.iter().filter(|it| !it.losses.is_empty()) {
-            let (keyspace, losses) = (&effect.keyspace, effect.losses.join("; "));
-            warn(format_args!(
-                "forced, although in keyspace {keyspace}, {losses}"
-            ));
-        }
+        losses.into_iter().for_each(warn);
         Ok(())
     }
 
