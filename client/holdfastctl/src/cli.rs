@@ -65,11 +65,12 @@ impl Args {
         } else if is_flag("password_file") && !is_flag("password") {
             args.global.password = None;
         }
-        // A variable that was filled from a file, as from a Secret of Kubernetes, ends in a line break.
+        // The variable is often filled from a file, as with a Secret of Kubernetes. So it is read like a password file.
         if let Some(password) = &mut args.global.password
             && !is_flag("password")
         {
-            password.truncate(password.trim_end_matches(['\r', '\n']).len());
+            let text = holdfast_text::decode(password.as_bytes());
+            *password = text.lossy().trim_end_matches(['\r', '\n']).to_owned();
         }
         if is_flag("zone") && matches!(&args.command, Command::Keyspace(it) if it.omits_zones()) {
             eprintln!(

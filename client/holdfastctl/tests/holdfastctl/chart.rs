@@ -22,7 +22,7 @@ fn the_secret_that_has_set_the_root_password_signs_in() {
 
     cluster.output(&with_secret(r" secret \r\n", "enable_authentication"));
     cluster.exits(1, "holdfastctl get open");
-    for secret in [r" secret \r\n", r" secret \n", " secret "] {
+    for secret in [r"\xef\xbb\xbf secret \r\n", r" secret \n", " secret "] {
         cluster.output(&with_secret(secret, "holdfastctl get open"));
     }
 }
