@@ -20,6 +20,7 @@ mod play;
 mod promise;
 mod shrink;
 mod site;
+mod starvation;
 mod tools;
 mod view;
 mod way;

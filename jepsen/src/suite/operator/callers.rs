@@ -26,6 +26,8 @@ use super::{
 
 /// A revocation holds on every node after 5 s, also on one that is cut off. The rest is for a busy machine.
 const REVOCATION_TIME: Duration = Duration::from_secs(8);
+/// The open connections of a CA that was removed get this much longer to end.
+const CA_GRACE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A proof, and what it asks for in which keyspace.
@@ -35,10 +37,17 @@ type Attempt = (Proof, Access, String);
 pub struct Callers {
     /// The attempts that have succeeded at some time. Only the refusal of one of them is evidence.
     had: BTreeSet<Attempt>,
+    /// What the next check adds to [`REVOCATION_TIME`].
+    grace: Duration,
     watches: BTreeMap<Attempt, Streaming<WatchResponse>>,
 }
 
 impl Callers {
+    /// Tells the next check that the nodes may just have stopped trusting a CA.
+    pub fn note_end_of_ca(&mut self) {
+        self.grace = CA_GRACE;
+    }
+
     /// Tries every proof on these nodes, and compares the answers with the model. All but the first may be cut off.
     pub async fn check(
         &mut self,
@@ -47,7 +56,7 @@ impl Callers {
         view: &View,
         nodes: &[SocketAddr],
     ) {
-        let deadline = Instant::now() + REVOCATION_TIME;
+        let deadline = Instant::now() + REVOCATION_TIME + std::mem::take(&mut self.grace);
         if view.has_authentication() {
             for (user, password) in rights.passwords_without_token() {
                 if let Ok(token) = clients.root().sign_in(&user, &password).await {

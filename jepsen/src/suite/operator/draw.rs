@@ -33,6 +33,7 @@ enum Subject {
 type Layout = (&'static [Name], &'static [Name]);
 
 const ONE: Layout = (&["a"], &[]);
+const TWO_ZONES: Layout = (&["a", "a", "b"], &[]);
 const THREE: Layout = (&["a", "b", "c"], &[]);
 
 struct Draw {
@@ -41,6 +42,8 @@ struct Draw {
     steps: Vec<Step>,
     /// The node of the steps that are drawn now.
     node: usize,
+    /// The number of nodes, if every change of members so far succeeds.
+    nodes: usize,
     /// The backups that earlier steps make, each with its only keyspace.
     backups: Vec<(Name, Option<Name>)>,
 }
@@ -52,6 +55,7 @@ pub fn plan(seed: u64) -> Plan {
         set_up: SetUp::default(),
         steps: Vec::new(),
         node: 0,
+        nodes: 0,
         backups: Vec::new(),
     };
     #[rustfmt::skip]
@@ -63,10 +67,10 @@ pub fn plan(seed: u64) -> Plan {
     draw.draw_set_up(main);
     // Steps that move replicas take longer.
     let is_slow = matches!(main, Members | Upkeep | Disks);
-    let length = draw.rng.random_range(if is_slow { 3..7 } else { 6..12 });
+    let length = draw.rng.random_range(if is_slow { 2..6 } else { 6..12 });
     while draw.steps.len() < length {
         draw.node = draw.rng.random_range(0..60);
-        let is_second = main != Disks && draw.chance(0.25);
+        let is_second = main != Disks && !draw.steps.is_empty() && draw.chance(0.25);
         match if is_second { second } else { main } {
             Keys => draw.keys(),
             Keyspaces => draw.keyspaces(),
@@ -107,23 +111,27 @@ impl Draw {
             Subject::Members => self.one_of(&[
                 ONE,
                 (&["a", "b"], &[]),
-                (&["a", "a", "b"], &[]),
+                TWO_ZONES,
+                TWO_ZONES,
                 THREE,
                 (&["a", "b", "c"], &["a"]),
+                (&["a", "b", "c"], &["a"]),
                 (&["a", "b", "c"], &["c"]),
+            ]),
+            Subject::Disks if self.chance(0.15) => self.one_of(&[
+                (&["a", "b", "c", "a", "b"][..], &[][..]),
+                (&["a", "b", "c"], &["a", "b", "c"]),
             ]),
             Subject::Disks => self.one_of(&[
                 THREE,
                 THREE,
-                THREE,
                 (&["a"], &["b", "c"]),
                 (&["a", "b", "c"], &["a"]),
-                (&["a", "b", "c", "a", "b"], &[]),
-                (&["a", "b", "c"], &["a", "b", "c"]),
             ]),
             Subject::Upkeep => THREE,
-            _ => self.one_of(&[ONE, ONE, ONE, THREE]),
+            _ => self.one_of(&[ONE, ONE, ONE, ONE, ONE, THREE]),
         };
+        self.nodes = founders.len() + joiners.len();
         // A node with a wrong disk would need an operator's proof to join again, and would write to the archive.
         let is_free = main != Subject::Disks;
         let needs_users = matches!(main, Subject::Users | Subject::Certificates);

@@ -33,6 +33,7 @@ use super::{
     plan::{Action, Intent, Plan, Step, Tool},
     promise::{Findings, Promise},
     site::Site,
+    starvation::Delays,
     tools::{Ended, Outcome, Programs, words},
     view::{Placement, View},
 };
@@ -71,6 +72,8 @@ struct Play<'a> {
     cut: Option<usize>,
     /// The peer URLs of the members that were down when the step began.
     was_down: BTreeSet<String>,
+    /// The delays of this thread when the step began.
+    delays: Option<Delays>,
     /// When no command of [`Model::in_doubt`] can take effect any more.
     doubt_ends: Instant,
     authority: Authority,
@@ -113,6 +116,7 @@ impl<'a> Play<'a> {
             model: Model::default(),
             view: View::default(),
             cut: None,
+            delays: Delays::now(),
             was_down: BTreeSet::new(),
             doubt_ends: Instant::now(),
             authority: Authority::One,
@@ -161,6 +165,7 @@ impl<'a> Play<'a> {
         if !matches!(step.action, Action::Mistake(..)) {
             self.put_right_disks_back().await?;
         }
+        self.delays = Delays::now();
         self.was_down = self.down(&self.view.placement);
         let is_restore = |it: &Intent| matches!(it, Intent::Restore(_));
         self.model.awaits_restore &=
@@ -275,7 +280,7 @@ impl<'a> Play<'a> {
             };
             if begun.elapsed() > PATIENCE {
                 let how = format!("the cluster does not serve: {}", status.message());
-                return self.give_up(Promise::SurvivalStays, how).await;
+                return self.give_up(Promise::SurvivalStays, how);
             }
             sleep(POLL_INTERVAL).await;
             self.clients.recover().await;
@@ -283,8 +288,8 @@ impl<'a> Play<'a> {
     }
 
     /// Ends the run after a timeout. That breaks the promise, unless the machine is starved or no step has run.
-    async fn give_up<T>(&mut self, promise: Promise, how: String) -> anyhow::Result<T> {
-        if self.programs.is_starved().await {
+    fn give_up<T>(&mut self, promise: Promise, how: String) -> anyhow::Result<T> {
+        if Delays::has_starved_since(self.delays) {
             bail!("{how}, and this machine is starved");
         }
         if !self.view.keyspaces.is_empty() {

@@ -4,7 +4,7 @@ use std::{
     future::Future,
     path::{Path, PathBuf},
     process::Stdio,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
@@ -14,8 +14,6 @@ use super::plan::Tool;
 
 /// A command that takes longer is killed, and its outcome is in doubt.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
-/// On a machine that is not starved, a program prints its version much sooner.
-const START_TIME_MAX: Duration = Duration::from_millis(700);
 
 /// The codes with which the server refuses a call of `etcdctl` for certain.
 const REFUSALS: [&str; 5] = [
@@ -114,13 +112,6 @@ impl Programs {
             bail!("{} {}: {}", tool.name(), args.join(" "), ended.output);
         }
         Ok(ended.stdout)
-    }
-
-    /// Measures whether the machine is too busy for a timeout to prove anything.
-    pub async fn is_starved(&self) -> bool {
-        let begun = Instant::now();
-        let started = self.must(Tool::Holdfast, &["--version"]).await;
-        started.is_err() || begun.elapsed() > START_TIME_MAX
     }
 }
 

@@ -114,7 +114,7 @@ impl Draw {
 
     fn setting(&mut self) -> Setting {
         match self.below(7) {
-            0 | 1 => Setting::Home(self.one_of(&ZONES)),
+            0 | 1 => Setting::Home(self.one_of(&["a", "a", "b", "c"])),
             2 => Setting::Failover(self.one_of(&ZONES)),
             3 => Setting::Zones(self.one_of(&["a", "a,b", "a,b,c"])),
             4 => Setting::Survive(self.one_of(&["node", "zone"])),

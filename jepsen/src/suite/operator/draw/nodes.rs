@@ -15,9 +15,13 @@ impl Draw {
     pub(super) fn members(&mut self) {
         let is_forced = self.chance(0.25);
         let force = if is_forced { " --force" } else { "" };
-        match self.below(14) {
-            0..=4 => self.join(),
-            5 | 6 => {
+        // A cluster without a spare refuses most departures.
+        let is_small = self.nodes < 4;
+        if self.chance(if is_small { 0.6 } else { 0.1 }) {
+            return self.join();
+        }
+        match self.below(10) {
+            0..=2 => {
                 let line = format!("node drain {{node}}{force} --wait-timeout 10s");
                 self.ctl(line, Intent::Drain { is_forced });
                 if self.chance(0.6) {
@@ -27,23 +31,23 @@ impl Draw {
                     );
                 }
             }
-            7 | 8 => {
+            3 | 4 => {
                 let line = format!("node remove {{node}}{force} --wait-timeout 10s");
                 self.ctl(line, Intent::Remove { is_forced });
                 self.after_removal();
             }
-            9 => {
+            5 => {
                 let line = "node replace {node} --wait-timeout 6s";
                 self.ctl(line, Intent::Remove { is_forced: false });
                 self.after_removal();
             }
-            10 | 11 => {
+            6 | 7 => {
                 // As in etcd, this command has no `--force`, and may leave fewer voters.
                 let intent = Intent::Remove { is_forced: true };
                 self.either(DEFAULT, "member remove {id}", intent);
                 self.after_removal();
             }
-            12 => self.either(
+            8 => self.either(
                 DEFAULT,
                 "member update {id} --peer-urls {peer}",
                 Intent::Move,
@@ -53,11 +57,12 @@ impl Draw {
     }
 
     fn join(&mut self) {
+        self.nodes += 1;
         // A zone that the cluster lacks changes the most.
         let lacking = ZONES.iter().find(|it| !self.set_up.founders.contains(*it));
         let some = self.one_of(&ZONES);
         let zone = self.one_of(&[lacking.copied().unwrap_or(some), "c", some]);
-        let role = self.one_of(&["full", "full", "full", "full", "arbiter", "reader"]);
+        let role = self.one_of(&["full", "full", "full", "full", "full", "arbiter", "reader"]);
         if self.set_up.has_tls {
             let line = format!("init {{site}} --add {zone}={{new-host}}={role}");
             return self.command(
@@ -86,6 +91,7 @@ impl Draw {
     }
 
     fn after_removal(&mut self) {
+        self.nodes = self.nodes.saturating_sub(1);
         if self.set_up.has_tls {
             let line = "init {site} --remove {removed}".to_owned();
             self.command(Tool::Holdfast, line, String::new(), Intent::Retire);

@@ -199,6 +199,9 @@ impl Play<'_> {
             (Intent::Issue(user), Outcome::Done) => self.keep_certificate(user)?,
             (Intent::Renew, Outcome::Done) => {
                 self.site.install()?;
+                if matches!(self.authority, Authority::Changed) {
+                    self.callers.note_end_of_ca();
+                }
                 if let Authority::Added(old) = &mut self.authority {
                     self.authority = Authority::Signs(std::mem::take(old));
                     self.issue(GUEST).await?;

@@ -295,7 +295,7 @@ impl Play<'_> {
                     }
                     _ if begun.elapsed() > PATIENCE => {
                         let how = "a clone does not stay out".to_owned();
-                        return self.give_up(Promise::SurvivalStays, how).await;
+                        return self.give_up(Promise::SurvivalStays, how);
                     }
                     _ => sleep(POLL_INTERVAL).await,
                 }

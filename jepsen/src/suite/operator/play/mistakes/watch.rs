@@ -118,7 +118,7 @@ impl Play<'_> {
         while !quorum.is_empty() && !self.write_to_real_cluster(mistakes).await {
             if begun.elapsed() > PATIENCE {
                 let how = "a working quorum has stopped taking writes".to_owned();
-                return self.give_up(Promise::SurvivalStays, how).await;
+                return self.give_up(Promise::SurvivalStays, how);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -176,7 +176,7 @@ impl Play<'_> {
             }
             if begun.elapsed() > PATIENCE {
                 let how = format!("with all right disks, the nodes are {states:?}");
-                return self.give_up(Promise::WritesStay, how).await;
+                return self.give_up(Promise::WritesStay, how);
             }
             sleep(2 * POLL_INTERVAL).await;
         }
