@@ -74,7 +74,7 @@ pub(super) fn finish_write_back(data: &DataDir) -> io::Result<()> {
         later_log = %aside.display(),
         "a copy was written back over the data directory; the node continues from that copy, without the later writes"
     );
-    Log::move_segments_after(&data.log_dir(), record.last_segment, &aside)
+    Log::end_with_copy(&data.log_dir(), record.last_segment, &aside)
 }
 
 /// Starts a thread that notices copies until the node is dropped.

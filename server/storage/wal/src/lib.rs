@@ -85,6 +85,7 @@ mod segment;
 mod segment_scan;
 mod shared;
 mod stepped;
+mod write_back;
 mod writer;
 mod written_state;
 
@@ -233,10 +234,10 @@ impl Log {
         recovery::verify(dir)
     }
 
-    /// Ends the closed log in `dir` with the segment `last`, by moving all later segments into the directory `aside`.
-    /// Does nothing if that segment is gone.
-    pub fn move_segments_after(dir: &Path, last: u64, aside: &Path) -> io::Result<()> {
-        segment::move_after(dir, last, aside)
+    /// Ends the closed log in `dir` with the valid start of the segment `last`, which was being written when a copy
+    /// began. What follows goes into the directory `aside`. Does nothing if that segment is gone.
+    pub fn end_with_copy(dir: &Path, last: u64, aside: &Path) -> io::Result<()> {
+        write_back::end_with_copy(dir, last, aside)
     }
 
     /// Returns the number of the segment that is being written.

@@ -14,8 +14,8 @@
 //! keeps `.free` files of the right length.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    fs, io,
+    collections::VecDeque,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -79,26 +79,6 @@ pub(super) fn parse_name(name: &str) -> Option<Name> {
         "new" => Some(Name::New),
         _ => None,
     }
-}
-
-/// See [`crate::Log::move_segments_after`].
-pub(super) fn move_after(dir: &Path, last: u64, aside: &Path) -> io::Result<()> {
-    let mut segments = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        if let Some(Name::Segment(sequence)) = name.to_str().and_then(parse_name) {
-            segments.insert(sequence, name);
-        }
-    }
-    if !segments.contains_key(&last) {
-        return Ok(());
-    }
-    fs::create_dir_all(aside)?;
-    for name in segments.split_off(&(last + 1)).values() {
-        fs::rename(dir.join(name), aside.join(name))?;
-    }
-    fs::File::open(aside)?.sync_all()?;
-    fs::File::open(dir)?.sync_all()
 }
 
 impl Directory {

@@ -61,6 +61,18 @@ fn a_slow_copy_finds_its_files_and_the_only_member_starts_after_it_is_written_ba
         // The log may free a segment just now. Its entries are in the state then.
         let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
         copy.extend(others.into_iter().filter_map(read));
+        // The writer overtakes the copy, which misses the start of one batch but gets the later ones.
+        for _ in 0..3 {
+            machine.put("overtaking").await;
+        }
+        let is_segment = |path: &Path| path.extension().is_some_and(|it| it == "log");
+        for (bytes, path) in copy.iter_mut().filter(|(_, path)| is_segment(path)) {
+            let now = fs::read(path).unwrap_or_default();
+            if let Some(first) = bytes.iter().zip(&now).position(|(old, new)| old != new) {
+                bytes.truncate(first + 20);
+                bytes.extend(&now[first + 20..]);
+            }
+        }
         let database = data.join("state/db-1");
         copy.extend(read(database.join("current")));
         let listed = files(&data.join("state")).into_iter().chain(state);
