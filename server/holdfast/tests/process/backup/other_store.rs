@@ -74,7 +74,7 @@ fn listing(objects: &BTreeMap<String, Vec<u8>>, query: &str) -> String {
     format!("<ListBucketResult>{}</ListBucketResult>", rows.concat())
 }
 
-/// Answers one request. The objects are so small that each byte range is the whole object.
+/// Answers one request, and closes the connection.
 async fn serve(socket: TcpStream, objects: Objects) -> io::Result<()> {
     let (mut socket, mut head) = (BufReader::new(socket), String::new());
     while !head.ends_with("\r\n\r\n") {
@@ -88,7 +88,7 @@ async fn serve(socket: TcpStream, objects: Objects) -> io::Result<()> {
     let target = head.split(' ').nth(1).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let key = path.trim_start_matches("/b/");
-    let (status, body) = {
+    let (mut status, mut body) = {
         let mut objects = objects.lock().unwrap();
         let is_put = head.starts_with("PUT");
         match objects.get(key).cloned() {
@@ -97,16 +97,23 @@ async fn serve(socket: TcpStream, objects: Objects) -> io::Result<()> {
                 objects.insert(key.to_owned(), sent);
                 (200, Vec::new())
             }
-            Some(bytes) if header("range: ").is_some() => (206, bytes),
             Some(bytes) => (200, bytes),
             None if query.contains("list-type") => (200, listing(&objects, query).into_bytes()),
             None => (404, Vec::new()),
         }
     };
-    let (length, last) = (body.len(), body.len().saturating_sub(1));
+    let mut range = String::new();
+    if let Some(asked) = header("range: bytes=").filter(|_| status == 200) {
+        let (first, last) = asked.split_once('-').unwrap();
+        let first: usize = first.parse().unwrap();
+        let last = (body.len() - 1).min(last.parse().unwrap());
+        range = format!("content-range: bytes {first}-{last}/{}\r\n", body.len());
+        (status, body) = (206, body[first..=last].to_vec());
+    }
+    let length = body.len();
     let answer = format!(
         "HTTP/1.1 {status} -\r\nconnection: close\r\netag: \"1\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
-         content-range: bytes 0-{last}/{length}\r\ncontent-length: {length}\r\n\r\n"
+         {range}content-length: {length}\r\n\r\n"
     );
     socket
         .write_all(&[answer.into_bytes(), body].concat())

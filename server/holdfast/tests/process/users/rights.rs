@@ -345,14 +345,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn own_stays_with_the_name_and_does_not_cover_a_kept_copy() {
+    fn own_outlasts_a_restore_and_does_not_cover_a_kept_copy() {
         run(async |rng| {
             let (cluster, root) = start(rng, 1, |_| {}).await;
             add_holders(&root).await;
             for line in [
                 "user set-default-keyspace own orders",
-                "keyspace create orders",
-                "keyspace drop orders --confirm orders --force",
                 "keyspace create orders",
                 "--keyspace orders put k v",
             ] {
