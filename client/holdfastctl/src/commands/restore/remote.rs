@@ -241,7 +241,8 @@ fn without_quorum(name: &str, down: &[&str]) -> String {
     let remove = |node| format!("\n  holdfastctl node remove {node} --force");
     format!(
         "keyspace {name:?} has no quorum, because these of its voters are down: {}. Nothing was changed. Start them \
-         if they still have their data. If they are lost permanently, drop the keyspace:\n  \
+         if they still have their data. If they are lost permanently, drop the keyspace, and remove them. \
+         The drop exits with 7, because they cannot confirm it:\n  \
          holdfastctl keyspace drop {name} --confirm {name} --force{}\n\
          Then run this restore again, with --default-settings and --lift-zones if a zone of the keyspace is gone. To keep the writes \
          that are newer than the backup, use `holdfast recover` instead",

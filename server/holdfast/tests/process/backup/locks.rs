@@ -1,6 +1,6 @@
 //! A keyspace that is replaced keeps each lock with its holder, its waiters and their revisions.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, process::Stdio};
 
 use futures_util::{StreamExt, stream};
 use holdfast_client::{Client, KeyValue};
@@ -119,7 +119,11 @@ mod slow {
             take_many(&client, 1_000).await;
             let before = locks(&client, "default").await;
             let line = "snapshot restore old --replace --no-undo";
-            let mut command = command_of(&cluster, line).spawn().unwrap();
+            let mut command = command_of(&cluster, line)
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap();
             let switched = async {
                 while client
                     .describe_keyspace("default")

@@ -7,6 +7,7 @@ use holdfast_proto::{
     command::LeaseRecord,
     v1::{BackupRecords, BeginRestoreRequest, LoadRequest, RestoreRequest},
 };
+use holdfast_testing::wait::holds_in;
 use rand::rngs::StdRng;
 
 use super::tool::{ctl, keys, pairs, put, refused, try_ctl, until_archived};
@@ -128,7 +129,8 @@ mod slow {
                 .filter_map(|it| it.strip_prefix("  holdfastctl "));
             let steps: Vec<_> = steps.collect();
             assert_eq!(steps.len(), 3, "{refusal}");
-            for step in steps {
+            refused(&cluster, steps[0], 7, "have not seen that yet").await;
+            for step in &steps[1..] {
                 try_ctl(&cluster, step).await.unwrap();
             }
             ctl(&cluster, restore).await;
@@ -158,7 +160,11 @@ mod slow {
             client.restore(switch).await.unwrap();
             assert_eq!(pairs(&client).await, ["new=1"]);
             assert!((seen + 1..LUA_LIMIT).contains(&put(&client, "after", "").await));
-            assert_eq!(client.keyspaces().await.unwrap().len(), 1);
+            until("the replaced keyspace is dropped", PATIENCE, async || {
+                let all = client.keyspaces().await.unwrap();
+                holds_in(all.len() == 1, all)
+            })
+            .await;
             let lease = client.lease_time_to_live(7).await.unwrap();
             assert!(lease.ttl > 400, "the time to live starts again: {lease:?}");
             cluster.node_mut(3).start();
