@@ -4,6 +4,9 @@ use std::{collections::BTreeSet, process::Stdio};
 
 use futures_util::{StreamExt, stream};
 use holdfast_client::{Client, KeyValue};
+use holdfast_proto::v1::{
+    BeginRestoreRequest, KeyspaceSettings, LoadRequest, PlannedKeyspace, RestoreRequest,
+};
 use holdfast_testing::wait::holds_in;
 
 use super::tool::{command_of, ctl, keys, pairs, put};
@@ -145,6 +148,57 @@ mod slow {
             })
             .await;
             assert!(locks(&client, "default").await == before);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_locks_reach_a_replacement_on_another_node() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let alone_in = |zone: &str| KeyspaceSettings {
+                replicas: 1,
+                home: zone.to_owned(),
+                ..Default::default()
+            };
+            client
+                .create_keyspace("orders", alone_in("zone-a"))
+                .await
+                .unwrap();
+            let orders = client.keyspace("orders").unwrap();
+            grant_leases(&orders).await;
+            take_many(&orders, 1_000).await;
+            let before = locks(&client, "orders").await;
+            let replaced = client.describe_keyspace("orders").await.unwrap().0;
+            let mut request = RestoreRequest {
+                begin: Some(BeginRestoreRequest {
+                    settings: Some(alone_in("zone-b")),
+                    backup_revision: 2,
+                    replace: true,
+                    ..Default::default()
+                }),
+                planned: Some(PlannedKeyspace {
+                    group_id: replaced.group_id,
+                    settings: replaced.settings,
+                }),
+                stage: true,
+                keep_replaced: true,
+                ..Default::default()
+            };
+            let staged = orders.restore(request.clone()).await.unwrap();
+            request.staged_group_id = staged.begun.unwrap().group_id;
+            let end = LoadRequest {
+                group_id: request.staged_group_id,
+                finish: true,
+                ..Default::default()
+            };
+            let staging = client.keyspace(&staged.staging_keyspace).unwrap();
+            staging.load(end).await.unwrap();
+            orders.restore(request).await.unwrap();
+            assert!(locks(&client, "orders").await == before);
+            let voters = client.describe_keyspace("orders").await.unwrap().0.voters;
+            assert_eq!((replaced.voters, voters), (vec![1], vec![2]));
         });
     }
 }
