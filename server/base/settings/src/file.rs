@@ -12,6 +12,9 @@ pub enum FileError {
     /// The line with this number has YAML's syntax.
     #[error("line {0}: this looks like YAML, but the file must be TOML; write name = \"value\"")]
     Yaml(usize),
+    /// The line with a syntax error has a character that may look like a plain one, or be invisible.
+    #[error("{}\nthat line has the character U+{:04X}, which is not ASCII; type the line again", .0.to_string().trim_end(), u32::from(*.1))]
+    NotAscii(Box<toml::de::Error>, char),
     /// Invalid TOML, an unknown field or a wrong value. The message shows the line.
     #[error("{}", .0.to_string().trim_end())]
     Toml(Box<toml::de::Error>),
@@ -22,20 +25,25 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FileError> {
     let text = holdfast_text::decode(bytes);
     match text.lossy().parse::<toml::Table>() {
         Ok(values) => text.check(&values.to_string())?,
-        Err(error) => {
-            let line = yaml_line(text.exact()?, &error);
-            return Err(line.map_or_else(|| FileError::Toml(Box::new(error)), FileError::Yaml));
-        }
+        Err(error) => return Err(explain(text.exact()?, error)),
     }
     toml::from_str(text.lossy()).map_err(|error| FileError::Toml(Box::new(error)))
 }
 
-/// Returns the number of the line with a syntax error, if that line is YAML, as etcd's file is.
-fn yaml_line(text: &str, error: &toml::de::Error) -> Option<usize> {
-    let index = text.get(..error.span()?.start)?.matches('\n').count();
-    let code = text.lines().nth(index)?.split('#').next()?;
-    let is_yaml = code == "---" || code.split(['=', '"', '\'']).next()?.contains(':');
-    is_yaml.then_some(index + 1)
+/// Adds to a syntax error what the parser does not say about its line.
+fn explain(text: &str, error: toml::de::Error) -> FileError {
+    let before = error.span().and_then(|span| text.get(..span.start));
+    let index = before.unwrap_or_default().matches('\n').count();
+    let line = text.lines().nth(index).unwrap_or_default();
+    let code = line.split('#').next().unwrap_or_default();
+    let key = code.split(['=', '"', '\'']).next().unwrap_or_default();
+    if code == "---" || key.contains(':') {
+        return FileError::Yaml(index + 1);
+    }
+    match code.chars().find(|it| !it.is_ascii()) {
+        Some(character) => FileError::NotAscii(Box::new(error), character),
+        None => FileError::Toml(Box::new(error)),
+    }
 }
 
 #[cfg(test)]
@@ -54,7 +62,8 @@ mod tests {
             (&b"dir = \"/#donn\xe9es\""[..], "not UTF-8"),
             (b"a\0 \0=\0", "not UTF-8"),
             (b"data-dir: /data", "YAML"),
-            ("zone = “a”".as_bytes(), "must be quoted"),
+            ("zone = “a”".as_bytes(), "U+201C"),
+            ("zone =\u{a0}'a'".as_bytes(), "U+00A0"),
         ] {
             let bytes = [b"id = 1\n", line, b"\nlast = 1\n"].concat();
             let message = parse::<toml::Table>(&bytes).unwrap_err().to_string();
