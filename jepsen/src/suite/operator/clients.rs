@@ -184,8 +184,10 @@ impl Clients {
         }
     }
 
-    /// Writes once to each keyspace, checks the watches and the ways in, and adds the writes to the view.
-    pub async fn round(&mut self, view: &mut View) {
+    /// Writes once to each keyspace, checks the watches and the ways in, and adds the writes to the view. Returns
+    /// the keyspaces that have not acknowledged their write.
+    pub async fn round(&mut self, view: &mut View) -> Vec<String> {
+        let mut silent = Vec::new();
         let names: Vec<String> = view.in_use().map(|(name, _)| name.clone()).collect();
         for name in names {
             let keyspace = view.keyspaces.get_mut(&name).expect("it is in use");
@@ -196,6 +198,7 @@ impl Clients {
             });
             self.lock(&name).await;
             let Some((key, revision)) = self.write(&name).await else {
+                silent.push(name);
                 continue;
             };
             keyspace.keys.insert(key.clone(), name.clone());
@@ -206,6 +209,7 @@ impl Clients {
             self.try_ways(&name, &key).await;
         }
         self.acknowledged.clear();
+        silent
     }
 
     /// Reads a watch up to the last acknowledged write. Returns `None` if the watcher must begin again.

@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(45);
 /// A difference from the model counts only if it lasts this long, because a node may learn of a change late.
 const DIFFERENCE_LASTS: Duration = Duration::from_secs(6);
 /// How long the run waits for replicas to move. After that, it does not judge their places.
-const SETTLING_TIME: Duration = Duration::from_secs(15);
+const SETTLING_TIME: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What one run has seen.
@@ -343,13 +343,29 @@ impl<'a> Play<'a> {
         self.model.awaits_restore &=
             !(matches!(intent, Intent::Restore(_)) && outcome == Outcome::Done);
         if !self.model.awaits_restore {
-            self.clients.round(&mut self.view).await;
+            self.write_everywhere().await?;
         }
         self.check_rights().await;
         if self.view.unfinished_restore.is_some() && before.unfinished_restore.is_none() {
             self.check_status("a restore is unfinished").await?;
         }
         self.check_status_of_lasting_faults().await
+    }
+
+    /// Lets the clients write until each keyspace has taken a write. Without one, the next step would prove little.
+    async fn write_everywhere(&mut self) -> anyhow::Result<()> {
+        let begun = Instant::now();
+        loop {
+            let silent = self.clients.round(&mut self.view).await;
+            // A command in doubt may be ending a keyspace.
+            if silent.is_empty() || !self.model.in_doubt.is_empty() {
+                return Ok(());
+            }
+            if begun.elapsed() > PATIENCE {
+                return self.give_up(Promise::SurvivalStays, format!("{silent:?} takes no write"));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn check_rights(&mut self) {

@@ -24,7 +24,7 @@ use tonic::{
 };
 
 /// How long a client waits for an answer. A node without a quorum gives none.
-pub const CALL_TIME: Duration = Duration::from_secs(2);
+pub const CALL_TIME: Duration = Duration::from_secs(3);
 /// No run lasts as long as a lease, so none ends by itself.
 const LEASE_SECONDS: i64 = 3600;
 

@@ -108,7 +108,10 @@ impl Draw {
         if self.chance(0.1) {
             self.ctl("restore --give-up {unfinished}", Intent::GiveUp);
         }
-        while replaces && self.chance(0.55) {
+        for _ in 0..3 {
+            if !(replaces && self.chance(0.55)) {
+                break;
+            }
             if self.chance(0.5) {
                 self.ctl("restore --undo {restore}", Intent::Undo(None));
             } else {

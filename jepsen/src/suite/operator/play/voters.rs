@@ -50,6 +50,9 @@ impl Play<'_> {
             POLL_INTERVAL
         };
         let is_settled = self.until_placement(time, |it| it.is_settled).await;
+        if can_settle && !is_settled {
+            self.count("with replicas still moving");
+        }
         self.stop_removed_machines()?;
         if !is_settled || self.cut.is_some() {
             return Ok(());
