@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_client::{
-    Client, ErrorKind,
+    Client,
     proto::v1::{Keyspace, KeyspaceSettings},
 };
 
@@ -62,7 +62,7 @@ async fn check_names(client: &Client, names: &[String]) -> Result<(), Failure> {
         // The cluster refuses to describe a name that is not valid.
         match client.admin().describe_keyspace(name).await {
             Ok(_) => taken.push(format!("keyspace {name:?} exists already")),
-            Err(error) if matches!(error.kind(), ErrorKind::KeyspaceNotFound(_)) => {}
+            Err(error) if error.code() == Some(tonic::Code::NotFound) => {}
             Err(error) => return Err(error.into()),
         }
     }
