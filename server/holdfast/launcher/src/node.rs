@@ -70,7 +70,10 @@ impl Node {
     pub fn start_as(&mut self, change: impl FnOnce(&mut Command)) {
         assert!(self.child.is_none(), "node {} runs already", self.id);
         let file = self.file("toml");
-        fs::write(&file, self.config.to_toml()).expect("the configuration is written");
+        // Tests also run against the programs of the last release, which refuse a setting that they do not know.
+        let settings = self.config.to_toml();
+        let settings = settings.replace("found_with_root = false\n", "");
+        fs::write(&file, settings).expect("the configuration is written");
         let log = File::options()
             .create(true)
             .append(true)
