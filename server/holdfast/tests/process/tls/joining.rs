@@ -116,16 +116,15 @@ fn a_service_with_mutual_tls_stays_out_until_root_announces_it_and_each_join_is_
         let (mut cluster, ca) = start(rng, 1, |_| {}).await;
         let root = cluster.client(1).await;
         crate::users::enable(&root).await;
-        root.user_delete("ann").await.unwrap();
-        ca.issue("ann", "ann", Usage::Both, &["127.0.0.1"]);
-        let ann = applicant(&mut cluster, rng, "ann");
-        ann.start();
-        assert!(!ann.exit(PATIENCE).await.success());
+        ca.issue("web", "web", Usage::Both, &["127.0.0.1"]);
+        let web = applicant(&mut cluster, rng, "web");
+        web.start();
+        assert!(!web.exit(PATIENCE).await.success());
 
-        let url = ann.peer_url().replace("http:", "https:");
-        root.add_node("ann", &url).await.unwrap();
-        ann.start();
-        until_member(&cluster, "ann").await;
+        let url = web.peer_url().replace("http:", "https:");
+        root.add_node("web", &url).await.unwrap();
+        web.start();
+        until_member(&cluster, "web").await;
         for (result, cause) in [
             (
                 "FailedPrecondition",
@@ -137,7 +136,7 @@ fn a_service_with_mutual_tls_stays_out_until_root_announces_it_and_each_join_is_
                 let log = fs::read_to_string(&cluster.node(1).config.audit.to).unwrap();
                 let result = format!(r#""result":"{result}""#);
                 let parts = [
-                    r#""user":"ann","from":"127.0.0.1:"#,
+                    r#""user":"web","from":"127.0.0.1:"#,
                     "Rosters/Join",
                     &url,
                     cause,
