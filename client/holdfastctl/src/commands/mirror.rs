@@ -167,6 +167,17 @@ pub async fn run(
         return lockstep::run(source.clone(), target, args, Progress::new(screen)).await;
     }
     let mut mirror = Mirror::start(source, global, args, screen).await?;
+    let outcome = keep_mirroring(&mut mirror, args).await;
+    outcome.map_err(|failure| match mirror.changes {
+        0 => failure,
+        changes => failure.after(format_args!(
+            "{changes} changes were written to the destination"
+        )),
+    })
+}
+
+/// Runs the mirror through all errors that it can overcome.
+async fn keep_mirroring(mirror: &mut Mirror<'_>, args: &MirrorArgs) -> Result<Code, Failure> {
     loop {
         let error = match mirror.advance().await {
             Ok(()) => return Ok(Code::Ok),
@@ -190,11 +201,10 @@ pub async fn run(
                 mirror.copy_at(mirror.revision);
             }
             ErrorKind::TooLarge | ErrorKind::TooManyOperations => {
-                warn(format_args!(
-                    "the destination refuses a transaction, after {} changes. The mirror splits no revision. Raise the \
-                     destination's --max-request-bytes or --max-txn-ops, and run the command again",
-                    mirror.changes
-                ));
+                warn(
+                    "the destination refuses a transaction, and the mirror splits no revision. Raise the destination's \
+                     --max-request-bytes or --max-txn-ops, and run the command again",
+                );
                 return Err(error.into());
             }
             kind if !args.once

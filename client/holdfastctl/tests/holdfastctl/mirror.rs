@@ -141,7 +141,7 @@ impl Pair<'_> {
         // A second mirror takes over, and the first one stops.
         let resumed = self.output(&format!("mirror {options} --once; src del r/a"));
         assert!(!resumed.contains("copied"), "{resumed}");
-        assert_eq!(first.exit_code(), 1);
+        assert_eq!(first.exit_code(), 8);
         self.output(&format!("mirror {options} --once"));
         self.until_equal("r/");
         self.cluster
@@ -228,9 +228,11 @@ fn a_mirror_takes_over_from_one_that_is_busy() {
     for round in 0..4 {
         let next = cluster.spawn(&format!("{mirror} >progress-{round}"));
         if let Some(previous) = running.replace(next) {
-            assert_eq!(previous.exit_code(), 1);
+            assert_eq!(previous.exit_code(), 8);
         }
-        cluster.until_ok(&format!("grep 'changes written' progress-{round}"));
+        cluster.until_ok(&format!(
+            "grep '[1-9][0-9]* changes written' progress-{round}"
+        ));
     }
 }
 

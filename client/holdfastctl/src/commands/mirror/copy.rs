@@ -98,9 +98,8 @@ impl Mirror<'_> {
             if !self.args.keep_extra {
                 self.report(text, fields, true)?;
                 let message = format!(
-                    "{extra}, and the source may have deleted them. All keys of the source were copied, with {} \
-                     changes. Run the command again with --prune to delete the others, or with --keep-extra",
-                    self.changes
+                    "{extra}, and the source may have deleted them. All keys of the source were copied. Run the \
+                     command again with --prune to delete the others, or with --keep-extra"
                 );
                 return Err(Failure::Stopped(Code::AtRisk, message));
             }
