@@ -338,6 +338,12 @@ pub async fn run(
             force,
         } => {
             let not_heard_by = client.admin().drop_keyspace(&name, &confirm, force).await?;
+            let roles = client.admin().role_list().await;
+            if roles.is_ok_and(|roles| !roles.is_empty()) {
+                eprintln!(
+                    "holdfastctl: all permissions and rights for {name} have ended; grant them again if you restore it"
+                );
+            }
             if !not_heard_by.is_empty() {
                 let text = format!(
                     "{name} is dropped, but nodes {not_heard_by:?} have not seen that yet, and may serve it until they \
