@@ -68,15 +68,16 @@ impl Admin<'_> {
         Ok(self.client.run(request).await?.not_heard_by)
     }
 
-    /// Drops a keyspace that a restore has left half loaded. The permissions and rights that name it stay.
-    pub async fn drop_half_loaded(self, name: &str) -> Result<()> {
+    /// Like [`Self::drop_keyspace`] with `force`, but the permissions and rights that name the keyspace stay. This is for
+    /// a keyspace that is lost or half loaded, and that a restore will bring back.
+    pub async fn drop_keeping_rights(self, name: &str, confirm: &str) -> Result<Vec<u64>> {
         let request = DropKeyspaceRequest {
             name: name.to_owned(),
-            confirm: name.to_owned(),
+            confirm: confirm.to_owned(),
             force: true,
             keep_rights: true,
         };
-        self.client.run(request).await.map(drop)
+        Ok(self.client.run(request).await?.not_heard_by)
     }
 
     /// Returns the recent placement decisions and their results, oldest first, for one keyspace or for all.

@@ -60,6 +60,9 @@ pub enum KeyspaceCommand {
         /// Drop the keyspace even if it has been written to
         #[arg(long)]
         force: bool,
+        /// Leave the permissions and rights, because the keyspace is lost and a restore will bring it back
+        #[arg(long, requires = "force")]
+        keep_rights: bool,
     },
 }
 
@@ -336,10 +339,15 @@ pub async fn run(
             name,
             confirm,
             force,
+            keep_rights,
         } => {
-            let not_heard_by = client.admin().drop_keyspace(&name, &confirm, force).await?;
+            let not_heard_by = if keep_rights {
+                client.admin().drop_keeping_rights(&name, &confirm).await?
+            } else {
+                client.admin().drop_keyspace(&name, &confirm, force).await?
+            };
             let roles = client.admin().role_list().await;
-            if roles.is_ok_and(|roles| !roles.is_empty()) {
+            if !keep_rights && roles.is_ok_and(|roles| !roles.is_empty()) {
                 eprintln!(
                     "holdfastctl: all permissions and rights for {name} have ended; grant them again if you restore it"
                 );

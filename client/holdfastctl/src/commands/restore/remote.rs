@@ -67,7 +67,10 @@ impl Recorder for Remote {
     }
 
     fn drop_keyspace(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { self.client.admin().drop_half_loaded(&name).await })
+        Box::pin(async move {
+            let dropped = self.client.admin().drop_keeping_rights(&name, &name).await;
+            dropped.map(drop)
+        })
     }
 
     fn create_keyspace(
@@ -243,7 +246,7 @@ fn without_quorum(name: &str, down: &[&str]) -> String {
         "keyspace {name:?} has no quorum, because these of its voters are down: {}. Nothing was changed. Start them \
          if they still have their data. If they are lost permanently, drop the keyspace, and remove them. \
          The drop exits with 7, because they cannot confirm it:\n  \
-         holdfastctl keyspace drop {name} --confirm {name} --force{}\n\
+         holdfastctl keyspace drop {name} --confirm {name} --force --keep-rights{}\n\
          Then run this restore again, with --default-settings and --lift-zones if a zone of the keyspace is gone. To keep the writes \
          that are newer than the backup, use `holdfast recover` instead",
         down.join(", "),

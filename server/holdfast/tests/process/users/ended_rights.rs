@@ -44,8 +44,11 @@ fn a_new_keyspace_inherits_no_right_from_a_dropped_one_with_its_name() {
         let stock = ann.keyspace("stock").unwrap();
         stock.put("a/1", "v").await.unwrap();
 
-        // A restore that is given up drops its half-loaded keyspace, and must leave the rights.
-        root.admin().drop_half_loaded("stock").await.unwrap();
+        // A keyspace that is dropped only to be restored keeps its rights.
+        root.admin()
+            .drop_keeping_rights("stock", "stock")
+            .await
+            .unwrap();
         create("stock").await;
         let again = through(&cluster, 1, "ann").await.keyspace("stock").unwrap();
         again.put("a/1", "v").await.unwrap();
