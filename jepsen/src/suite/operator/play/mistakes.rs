@@ -25,7 +25,7 @@ use crate::{
     cluster::process::Process,
     suite::operator::{
         clients::ROOT,
-        plan::Mistake,
+        plan::{Action, Mistake},
         promise::Promise,
         site::{Site, copy_dir},
         view::Placement,
@@ -108,6 +108,11 @@ impl Play<'_> {
                 ..Disks::default()
             });
         }
+        // Now, because two clusters at once need twice the cores.
+        let mut actions = self.plan.steps.iter().map(|step| &step.action);
+        if actions.any(|it| matches!(it, Action::Mistake(Mistake::Foreign, _))) {
+            self.make_foreign_disks(&mut disks).await?;
+        }
         let label = Label::read(&disks[0].right).context("a disk has no label")?;
         self.site.start_all()?;
         self.until_all_serve().await?;
@@ -134,7 +139,7 @@ impl Play<'_> {
     }
 
     /// Runs another cluster with the same name and layout, to get its disks.
-    async fn make_foreign_disks(&mut self, mistakes: &mut Mistakes) -> anyhow::Result<()> {
+    async fn make_foreign_disks(&mut self, disks: &mut [Disks]) -> anyhow::Result<()> {
         let dir = self.new_path("foreign");
         let mut site = Site::new(self.programs, self.plan, &dir, &self.site.share)?;
         for &zone in self.plan.set_up.joiners {
@@ -151,7 +156,7 @@ impl Play<'_> {
                 );
                 sleep(POLL_INTERVAL).await;
             }
-            mistakes.disks[at].foreign = Some(site.machines[at].disk.clone());
+            disks[at].foreign = Some(site.machines[at].disk.clone());
         }
         Ok(())
     }
@@ -162,9 +167,6 @@ impl Play<'_> {
         mistake: Mistake,
         machines: &[usize],
     ) -> anyhow::Result<()> {
-        if mistake == Mistake::Foreign && mistakes.disks[0].foreign.is_none() {
-            self.make_foreign_disks(mistakes).await?;
-        }
         machines.iter().for_each(|at| self.site.stop(*at));
         self.find_right_disks(mistakes)?;
         let mut mounts = Vec::new();
