@@ -110,12 +110,22 @@ pub async fn run(
     } else {
         vec![Remote::of(client).await?.selected().to_owned()]
     };
+    let records = client.admin().keyspaces().await?;
     let mut reports = Vec::new();
     for keyspace in names {
         let header = client.keyspace(&keyspace)?.get("\0").await?.header;
+        let revision = header.map_or(0, |header| header.revision);
+        // A keyspace with the name of a dropped one begins at a high revision.
+        let is_empty = records
+            .iter()
+            .any(|it| it.name == keyspace && it.first_revision == revision);
         reports.push(Report {
             keyspace,
-            live_revision: header.map_or(0, |header| header.revision),
+            live_revision: if is_empty && revision > 0 {
+                1
+            } else {
+                revision
+            },
             ..Default::default()
         });
     }

@@ -169,7 +169,7 @@ impl Monitor {
         let archived: HashMap<_, _> = archived.iter().map(|it| (&*it.keyspace, it)).collect();
         let states = led.iter().map(|group| {
             let state = KeyspaceState {
-                revision: group.read().0.revisions.current,
+                revision: self.sources.registry.written_revision(group),
                 bytes: usage.bytes_of(group.id()),
                 leases: group.leases().lease_count().unwrap_or(0) as u64,
                 backup: archived.get(group.keyspace()).copied().map(backup_state),

@@ -323,7 +323,7 @@ impl Backups {
         let mut groups = self.keyspaces.served();
         groups.retain(|group| {
             // Skip empty keyspaces. In a new cluster, their backups would hide those of the lost cluster.
-            let is_empty = group.read().0.revisions.current == 1;
+            let is_empty = self.registry.written_revision(group) == 1;
             let is_kept = group.raft().shared().is_kept();
             group.is_led_here() && group.id() != SYSTEM_GROUP && !is_empty && !is_kept
         });

@@ -11,6 +11,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use holdfast_consensus::group::Group;
 use holdfast_proto::{
     command::{answer::Result as Outcome, command::Op},
     etcdserverpb::response_op::Response,
@@ -38,6 +39,21 @@ const RESTORES: &str = "backup/restores";
 const HISTORIES: &str = "backup/history/";
 
 impl Registry {
+    /// Returns the revision of a group's last write, or 1 if it has none. A keyspace that reuses a name shows its
+    /// clients a higher revision even then.
+    pub fn written_revision(&self, group: &Group) -> i64 {
+        let revisions = group.read().0.revisions;
+        // The jump to the first revision also compacts, so most groups need no look at the registry.
+        if revisions.current != revisions.compact {
+            return revisions.current;
+        }
+        let contents = self.known().unwrap_or_default();
+        match contents.keyspaces.get(group.keyspace()) {
+            Some(keyspace) if crate::revisions::is_empty(keyspace, revisions.current) => 1,
+            _ => revisions.current,
+        }
+    }
+
     /// Creates a keyspace, and drops any keyspace of the same name. Returns false if `contents` is outdated.
     ///
     /// If it `is_protected`, it serves no client while authentication is off.

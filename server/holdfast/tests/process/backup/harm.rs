@@ -2,7 +2,10 @@
 
 use holdfast_client::Client;
 
-use super::tool::{ctl, pairs, put, try_ctl};
+use super::{
+    store::Folder,
+    tool::{ctl, pairs, put, try_ctl},
+};
 use crate::{
     crashes::steps::until_ok,
     harness::{Cluster, run},
@@ -93,6 +96,27 @@ fn a_keyspace_with_the_name_of_a_dropped_one_is_empty_until_its_first_write() {
         ctl(&cluster, "snapshot restore old").await;
         assert!(seen < empty_at && empty_at < put(&client, "b", "1").await);
         assert_eq!(pairs(&client).await, ["a=1", "b=1"]);
+    });
+}
+
+#[test]
+fn an_empty_keyspace_with_a_used_name_does_not_hide_the_backup_of_a_lost_cluster() {
+    run(async |rng| {
+        let folder = Folder::new();
+        let mut lost = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
+        put(&lost.client(1).await, "a", "1").await;
+        ctl(&lost, "backup verify --all").await;
+        lost.kill_all();
+        let new = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
+        for line in [
+            "keyspace drop default --confirm default",
+            "keyspace create default",
+            "backup verify",
+            "restore --all",
+        ] {
+            try_ctl(&new, line).await.unwrap();
+        }
+        assert_eq!(pairs(&new.client(1).await).await, ["a=1"]);
     });
 }
 

@@ -163,7 +163,7 @@ fn unrestored<'a>(
 
 fn local_revision(backups: &Backups, entry: &Entry) -> Option<i64> {
     let group = backups.keyspaces.by_id(entry.group_id)?;
-    Some(group.read().0.revisions.current)
+    Some(backups.registry.written_revision(&group))
 }
 
 /// Returns the revision that a catalog entry gets after the keyspace's leader has reported `state`.
