@@ -8,7 +8,7 @@ use crate::{
     KeyspaceId, NodeId, Observation, Observed,
     index::Index,
     memory::Record,
-    survival::{Loss, loss},
+    survival::{Loss, losses},
 };
 
 /// What the departure of a node does to one keyspace.
@@ -16,8 +16,8 @@ use crate::{
 pub struct Forecast {
     /// The voters after all moves. Among equal nodes of a zone, the planner may choose another one for load balance.
     pub voters: BTreeSet<NodeId>,
-    /// A failure that the keyspace survives now, and would still survive if the node stayed.
-    pub loss: Option<Loss>,
+    /// The failures that the keyspace no longer survives, the gravest first. Empty if the node makes no difference.
+    pub losses: Vec<Loss>,
 }
 
 /// Returns the forecast for each keyspace that is affected if `node` must hold no replica.
@@ -37,9 +37,10 @@ pub fn forecast(observed: &Observed, node: NodeId) -> BTreeMap<KeyspaceId, Forec
         if voters == otherwise && !seen.voters.contains(&node) {
             continue;
         }
-        let is_to_blame = loss(&with_node, &otherwise, &voters, is_up).is_some();
-        let loss = loss(&with_node, &seen.voters, &voters, is_up).filter(|_| is_to_blame);
-        forecasts.insert(*keyspace, Forecast { voters, loss });
+        let is_to_blame = !losses(&with_node, &otherwise, &voters, is_up).is_empty();
+        let mut losses = losses(&with_node, &seen.voters, &voters, is_up);
+        losses.retain(|_| is_to_blame);
+        forecasts.insert(*keyspace, Forecast { voters, losses });
     }
     forecasts
 }

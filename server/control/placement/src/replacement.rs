@@ -15,7 +15,7 @@ use crate::{
     index::{Index, State},
     quorum::quorum_zone,
     shape::{Shape, odd},
-    survival::{is_weaker, loss},
+    survival::{is_weaker, losses},
 };
 
 /// Returns the voters that the keyspace should have after its next change. `ideal` is the final target, or `None` if
@@ -154,7 +154,7 @@ pub(crate) fn without_replacement(
     let working = |nodes: &BTreeSet<NodeId>| nodes.iter().filter(|node| works(**node)).count();
     // While a leader hands over, both the old and the new voter vote. If the new one fails then, it must be the one to go.
     let keeps_failed_instead = working(next) < working(voters).min(next.len());
-    if !keeps_failed_instead && loss(index, voters, next, works).is_none() {
+    if !keeps_failed_instead && losses(index, voters, next, works).is_empty() {
         return None;
     }
     let mut cluster = index.cluster.clone();

@@ -77,32 +77,33 @@ pub enum Loss {
     Copies(String),
 }
 
-/// Returns what the voters `after` no longer survive. Unlike [`is_weaker`], it accepts that a new zone takes over the
-/// part of an old one, because an operator moves a cluster in that way.
-pub(crate) fn loss(
+/// Returns what the voters `after` no longer survive, the gravest first. Unlike [`is_weaker`], it accepts that a new
+/// zone takes over the part of an old one, because an operator moves a cluster in that way.
+pub(crate) fn losses(
     index: &Index<'_>,
     before: &BTreeSet<NodeId>,
     after: &BTreeSet<NodeId>,
     is_up: impl Fn(NodeId) -> bool,
-) -> Option<Loss> {
+) -> Vec<Loss> {
     let old = Survival::of(index, before, &is_up);
     let new = Survival::of(index, after, &is_up);
+    let had_voter = |zone: &str| before.iter().any(|node| index.zone_of(*node) == zone);
+    let newly_needed = |old: &BTreeSet<&str>, new: &BTreeSet<&str>| {
+        let added = new.iter().filter(|zone| !old.contains(**zone));
+        let added = added.filter(|zone| had_voter(zone) || new.len() > old.len());
+        Vec::from_iter(added.map(|zone| (*zone).to_owned()))
+    };
+    let copies = newly_needed(&old.needed_for_copy, &new.needed_for_copy);
+    let zones = newly_needed(&old.needed_for_quorum, &new.needed_for_quorum);
+    let mut losses = Vec::from_iter(copies.into_iter().map(Loss::Copies));
+    losses.extend(zones.into_iter().map(Loss::Zone));
     if new.nodes < old.nodes {
-        return Some(Loss::Nodes {
+        losses.push(Loss::Nodes {
             before: old.nodes,
             after: new.nodes,
         });
     }
-    let had_voter = |zone: &str| before.iter().any(|node| index.zone_of(*node) == zone);
-    let newly_needed = |old: &BTreeSet<&str>, new: &BTreeSet<&str>| {
-        let mut added = new.iter().filter(|zone| !old.contains(**zone));
-        let zone = added.find(|zone| had_voter(zone) || new.len() > old.len())?;
-        Some((*zone).to_owned())
-    };
-    if let Some(zone) = newly_needed(&old.needed_for_quorum, &new.needed_for_quorum) {
-        return Some(Loss::Zone(zone));
-    }
-    newly_needed(&old.needed_for_copy, &new.needed_for_copy).map(Loss::Copies)
+    losses
 }
 
 #[cfg(test)]

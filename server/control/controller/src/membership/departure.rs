@@ -63,12 +63,12 @@ impl Membership {
                 return None;
             }
             let voters = forecast.as_ref().map_or(&seen.voters, |it| &it.voters);
-            let loss = forecast.iter().flat_map(|it| &it.loss);
+            let losses = forecast.iter().flat_map(|it| &it.losses);
             Some(DepartureEffect {
                 keyspace: keyspace.name.clone(),
                 voters_before: seen.voters.iter().copied().collect(),
                 voters_after: voters.iter().copied().collect(),
-                losses: loss.map(ToString::to_string).chain(named).collect(),
+                losses: losses.map(ToString::to_string).chain(named).collect(),
             })
         });
         Ok(effects.collect())

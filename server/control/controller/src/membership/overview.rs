@@ -233,7 +233,8 @@ impl Overview {
     fn check_no_loss(&self, node: NodeId) -> Result<(), MembershipError> {
         let mut forecasts = forecast(&self.observed, node);
         for keyspace in &self.keyspaces {
-            if let Some(loss) = forecasts.remove(&keyspace.group_id).and_then(|it| it.loss) {
+            let losses = forecasts.remove(&keyspace.group_id).map(|it| it.losses);
+            if let Some(loss) = losses.into_iter().flatten().next() {
                 let keyspace = with_settings(keyspace);
                 return Err(MembershipError::Weakened { keyspace, loss });
             }

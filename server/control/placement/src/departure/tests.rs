@@ -15,7 +15,8 @@ fn world(nodes: &str, survive: Survive, voters: &[NodeId]) -> World {
 }
 
 fn loss_without(world: &World, node: NodeId) -> Option<Loss> {
-    forecast(&world.observed, node).remove(&7)?.loss
+    let losses = forecast(&world.observed, node).remove(&7)?.losses;
+    losses.into_iter().next()
 }
 
 fn ask_to_leave(world: &mut World, node: NodeId) {
@@ -48,6 +49,17 @@ fn a_spare_in_the_wrong_zone_is_no_replacement() {
         })
     );
     assert_eq!(loss("a: 1, b: 2", Survive::Node, &[1], 1), None);
+}
+
+#[test]
+fn a_forecast_names_every_loss() {
+    let world = world("a: 1 2, b: 3 4, c: 5", Survive::Zone, &[1, 2, 3, 4, 5]);
+    let nodes = Loss::Nodes {
+        before: 2,
+        after: 1,
+    };
+    let losses = &forecast(&world.observed, 5)[&7].losses;
+    assert_eq!(*losses, [Loss::Zone("a".into()), nodes]);
 }
 
 #[test]
