@@ -153,17 +153,16 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn the_locks_reach_a_replacement_on_another_node() {
+    fn the_locks_reach_a_replacement_on_other_nodes() {
         run(async |rng| {
-            let cluster = Cluster::start(rng).await;
+            let cluster = Cluster::start_of(rng, 6, |_| {}).await;
             let client = cluster.client(1).await;
-            let alone_in = |zone: &str| KeyspaceSettings {
-                replicas: 1,
-                home: zone.to_owned(),
+            let within = |zones: [&str; 3]| KeyspaceSettings {
+                zones: zones.map(|it| format!("zone-{it}")).into(),
                 ..Default::default()
             };
             client
-                .create_keyspace("orders", alone_in("zone-a"))
+                .create_keyspace("orders", within(["a", "b", "c"]))
                 .await
                 .unwrap();
             let orders = client.keyspace("orders").unwrap();
@@ -173,7 +172,7 @@ mod slow {
             let replaced = client.describe_keyspace("orders").await.unwrap().0;
             let mut request = RestoreRequest {
                 begin: Some(BeginRestoreRequest {
-                    settings: Some(alone_in("zone-b")),
+                    settings: Some(within(["d", "e", "f"])),
                     backup_revision: 2,
                     replace: true,
                     ..Default::default()
@@ -198,7 +197,7 @@ mod slow {
             orders.restore(request).await.unwrap();
             assert!(locks(&client, "orders").await == before);
             let voters = client.describe_keyspace("orders").await.unwrap().0.voters;
-            assert_eq!((replaced.voters, voters), (vec![1], vec![2]));
+            assert!(voters.iter().all(|it| !replaced.voters.contains(it)));
         });
     }
 }
