@@ -136,8 +136,9 @@ pub async fn run(
             let survey = survey::of_file(source, contents, &request);
             let survey = survey.map_err(|it| refused("the snapshot", it))?;
             let is_target = |name: &str| survey.backup.keyspaces.iter().any(|it| it.target == name);
-            // A new cluster has `default`, and the plan must know whether that has data.
-            let is_involved = |name: &str| is_target(name) || name == DEFAULT_KEYSPACE;
+            // The users of one keyspace come only into a cluster in which no keyspace has data.
+            let needs_all = survey.backup.is_single_snapshot && survey.backup.accounts.is_some();
+            let is_involved = |name: &str| needs_all || is_target(name);
             let live = remote.live(is_involved).await?;
             let path = &file.to_string_lossy();
             let origin = Origin::File { survey, path };

@@ -145,12 +145,12 @@ fn founds_cluster(backup: &Backup, saved: &BackupAccounts, live: &Live) -> bool 
     if !backup.imported_users.is_empty() {
         return true;
     }
-    // This may be the saved cluster, and it may have deleted users since.
-    if !live.has_always_been_open && live.accounts.revision > saved.revision {
-        return false;
-    }
     // A cluster that has always been open cannot have saved a protected snapshot.
     let is_foreign = live.has_always_been_open && saved.is_enabled;
+    // Any other may be the saved cluster, and may have deleted users since.
+    if !is_foreign && live.accounts.revision > saved.revision {
+        return false;
+    }
     let is_target = |name: &str| backup.keyspaces.iter().any(|it| it.target == name);
     let mut used = live.keyspaces.iter().filter(|(_, it)| it.may_have_data());
     used.all(|(name, _)| is_foreign && is_target(name))

@@ -180,6 +180,16 @@ fn the_snapshot_of_one_keyspace_brings_its_users_only_into_a_new_cluster() {
 }
 
 #[test]
+fn a_cluster_without_authentication_gets_no_deleted_user_back() {
+    let mut saved = accounts(&[], &[]);
+    saved.is_enabled = false;
+    let mut live = open_cluster(&[("default", 1)]);
+    assert!(founds_cluster(&snapshot_of_shop(), &saved, &live));
+    live.accounts.revision = saved.revision + 1;
+    assert!(!founds_cluster(&snapshot_of_shop(), &saved, &live));
+}
+
+#[test]
 fn protected_keys_end_up_open_only_with_the_flag() {
     let mut refusals = 0;
     for seed in 0..500 {
