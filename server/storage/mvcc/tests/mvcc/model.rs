@@ -20,7 +20,10 @@ use holdfast_mvcc::{
     snapshot_versions, unversioned,
 };
 use holdfast_proto::{
-    command::{Answer, Command, LeaseGuard, answer::Result as Outcome, command::Op, error::Kind},
+    command::{
+        Answer, Command, LeaseGuard, answer::Result as Outcome, command::Op, error::Kind,
+        lease_guard::Range,
+    },
     etcdserverpb::{LeaseGrantRequest, RangeRequest},
 };
 use naive::Model;
@@ -81,9 +84,22 @@ fn sending() -> impl Strategy<Value = Sending> {
     ]
 }
 
+/// Generates a guard for some commands. Its ranges are sorted, and neither overlap nor touch.
+fn lease_guard() -> impl Strategy<Value = Option<LeaseGuard>> {
+    let guard = prop::collection::btree_set(generate::key(), 0..5).prop_map(|bounds| {
+        let range = |pair: &[Bytes]| Range {
+            start: pair[0].clone(),
+            end: pair.get(1).cloned(),
+        };
+        let ranges = Vec::from_iter(bounds).chunks(2).map(range).collect();
+        LeaseGuard { ranges }
+    });
+    prop::option::weighted(0.2, guard)
+}
+
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        12 => (sending(), generate::op(), generate::lease_guard())
+        12 => (sending(), generate::op(), lease_guard())
             .prop_map(|(sending, op, guard)| Step::Apply(sending, op, guard)),
         6 => generate::range().prop_map(Step::Range),
         2 => (0i64..35).prop_map(Step::Hash),

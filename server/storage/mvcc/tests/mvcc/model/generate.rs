@@ -2,10 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_proto::{
-    command::{
-        LeaseCheckpoint, LeaseExpire, LeaseGuard, command::Op, lease_checkpoint::Remaining,
-        lease_guard::Range,
-    },
+    command::{LeaseCheckpoint, LeaseExpire, command::Op, lease_checkpoint::Remaining},
     etcdserverpb::{
         CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
         PutRequest, RangeRequest, RequestOp, TxnRequest, compare::TargetUnion, request_op::Request,
@@ -13,7 +10,7 @@ use holdfast_proto::{
 };
 use proptest::{prelude::*, sample::select};
 
-fn key() -> impl Strategy<Value = Bytes> {
+pub fn key() -> impl Strategy<Value = Bytes> {
     select(vec!["a", "a\0", "a\0\u{1}", "ab", "b", "c", "\u{7f}"])
         .prop_map(|key| Bytes::from_static(key.as_bytes()))
 }
@@ -75,19 +72,6 @@ pub const LEASE_IDS: [i64; 3] = [1, 2, -1];
 
 fn lease_id() -> impl Strategy<Value = i64> {
     select(LEASE_IDS.to_vec())
-}
-
-/// Generates a guard for some commands. Its ranges are sorted, and neither overlap nor touch.
-pub fn lease_guard() -> impl Strategy<Value = Option<LeaseGuard>> {
-    let guard = prop::collection::btree_set(key(), 0..5).prop_map(|bounds| {
-        let range = |pair: &[Bytes]| Range {
-            start: pair[0].clone(),
-            end: pair.get(1).cloned(),
-        };
-        let ranges = Vec::from_iter(bounds).chunks(2).map(range).collect();
-        LeaseGuard { ranges }
-    });
-    prop::option::weighted(0.2, guard)
 }
 
 fn lease_op() -> impl Strategy<Value = Op> {
