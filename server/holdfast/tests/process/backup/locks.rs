@@ -87,7 +87,7 @@ fn a_lock_that_is_taken_during_the_switch_stays_taken() {
         ctl(&cluster, "snapshot save old").await;
         let mut taken = BTreeSet::new();
         let take = async {
-            for n in 0.. {
+            for n in 0..=usize::MAX {
                 taken.extend(contend(&client, &format!("job-{n}"), LEASES[n % 3]).await);
             }
         };
