@@ -25,6 +25,7 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
     ("a set-up or the loss of a cluster runs them", &[
         "holdfastctl snapshot keygen", "holdfast init --domain", "holdfast init --restore-from",
     ]),
+    ("it is drawn under its other name, compaction", &["holdfastctl compact"]),
     ("it only writes the setting backup.to, which the nodes get as a flag", &["holdfast init --backup-to"]),
     ("they are loads that take all cores, and would starve the other seeds", &[
         "holdfastctl bench", "holdfastctl bench zones", "etcdctl check datascale", "etcdctl check perf",
