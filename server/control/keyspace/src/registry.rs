@@ -43,8 +43,7 @@ use crate::{
     changed::Changed,
     error::{ChangeError, ReadError},
     placement_decisions, propose,
-    records::{self, Contents},
-    replacement::confined_copies,
+    records::{self, Contents, backup::confined_copies},
     roster::Members,
     switches::Switches,
 };

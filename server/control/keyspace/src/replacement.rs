@@ -59,27 +59,6 @@ fn former<'a>(contents: &'a Contents, successor: &Keyspace) -> Option<&'a Keyspa
     contents.keyspaces.values().find(|it| it.group_id == id)
 }
 
-/// Returns new records for the kept copies of the keyspace `altered`, if its `zones` have changed. The limit applies to
-/// the copies too.
-pub(crate) fn confined_copies(contents: &Contents, altered: &Keyspace) -> Vec<Keyspace> {
-    let settings_of = |keyspace: &Keyspace| keyspace.settings.clone().unwrap_or_default();
-    let limit = settings_of(altered);
-    let before = contents.keyspaces.get(&altered.name).map(settings_of);
-    if before.is_some_and(|it| it.zones == limit.zones) {
-        return Vec::new();
-    }
-    let mut confined = Vec::new();
-    for copy in contents.keyspaces.values() {
-        if copy.kept_from == altered.name && !settings_of(copy).is_within(&limit) {
-            confined.push(Keyspace {
-                settings: Some(settings_of(copy).confined_to(&limit)),
-                ..copy.clone()
-            });
-        }
-    }
-    confined
-}
-
 /// Converts a keyspace's record into the assignment that a node needs to run its group.
 pub fn assignment(keyspace: &Keyspace) -> Assignment {
     Assignment {

@@ -81,6 +81,27 @@ fn keep(contents: &Contents, present: &Keyspace, kept: &Keyspace) -> TxnRequest 
     conditional(compare, success)
 }
 
+/// Returns new records for the kept copies of the keyspace `altered`, if its `zones` have changed. The limit applies to
+/// the copies too.
+pub(crate) fn confined_copies(contents: &Contents, altered: &Keyspace) -> Vec<Keyspace> {
+    let settings_of = |keyspace: &Keyspace| keyspace.settings.clone().unwrap_or_default();
+    let limit = settings_of(altered);
+    let before = contents.keyspaces.get(&altered.name).map(settings_of);
+    if before.is_some_and(|it| it.zones == limit.zones) {
+        return Vec::new();
+    }
+    let mut confined = Vec::new();
+    for copy in contents.keyspaces.values() {
+        if copy.kept_from == altered.name && !settings_of(copy).is_within(&limit) {
+            confined.push(Keyspace {
+                settings: Some(settings_of(copy).confined_to(&limit)),
+                ..copy.clone()
+            });
+        }
+    }
+    confined
+}
+
 /// Returns the transaction that writes the backup id if there is none, and reads it otherwise.
 pub(crate) fn draw_id(drawn: u64) -> TxnRequest {
     let read = Request::RequestRange(RangeRequest {

@@ -27,9 +27,8 @@ use crate::{
     propose,
     records::{
         self, Contents,
-        backup::{PROTECTED, PROTECTED_END},
+        backup::{PROTECTED, PROTECTED_END, Switch},
     },
-    replacement::Switch,
 };
 
 const SETTINGS: &str = "backup/settings";
