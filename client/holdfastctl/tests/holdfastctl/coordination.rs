@@ -110,7 +110,10 @@ fn an_endpoint_that_is_down_is_reported_beside_the_others() {
         "endpoint hashkv",
         "defrag",
     ] {
-        let ran = cluster.exits(1, &format!("holdfastctl --endpoints {down},{up} {command}"));
+        // Only `defrag` changes something, and so has done a part of its work.
+        let code = if command == "defrag" { 8 } else { 1 };
+        let line = format!("holdfastctl --endpoints {down},{up} {command}");
+        let ran = cluster.exits(code, &line);
         assert!(
             ran.stdout.contains(&up) && ran.stdout.lines().count() == 1,
             "{ran:?}"

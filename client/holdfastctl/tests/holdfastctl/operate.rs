@@ -44,16 +44,6 @@ fn a_create_with_one_wrong_name_creates_nothing() {
     cluster.output("holdfastctl keyspace create us asia");
 }
 
-#[test]
-fn a_command_that_reaches_only_some_nodes_has_its_own_exit_code() {
-    let cluster = Cluster::start(&["a"]);
-    let endpoints = format!("{},{}", cluster.endpoint(1), free_address());
-    let defrag = format!("holdfastctl --timeout 3s --endpoints {endpoints} defrag");
-    cluster.until(&defrag, |ran| {
-        ran.code == 8 && ran.stdout.contains("Finished")
-    });
-}
-
 mod slow {
     use super::*;
 
