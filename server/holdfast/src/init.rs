@@ -13,6 +13,7 @@
 //! - Only the owner can read the files. No node's folder has the key of the CA.
 //! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
 
+mod files;
 mod machine;
 mod remove;
 mod restore;
@@ -22,9 +23,8 @@ mod texts;
 use std::{
     collections::BTreeMap,
     fmt::Display,
-    fs,
-    io::{self, ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs, io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -35,7 +35,10 @@ use holdfast_tls::{
     authority::{self, Authority, Holder},
 };
 
-use self::machine::Machine;
+use self::{
+    files::{create, fill_new_directory, read_text, replace},
+    machine::Machine,
+};
 
 const SETTINGS_FILE: &str = "holdfast.toml";
 const ROOT: &str = "root";
@@ -265,7 +268,7 @@ fn renew(dir: &Path, warnings: &mut Vec<String>) -> Result<Vec<Node>> {
             warnings.extend(revocation::warnings(&node.name, &node.config.tls));
         }
         replace(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
-        node.certify(dir, &ca)?;
+        node.certify(dir, &folder, &ca)?;
     }
     ca.issue(ROOT, Holder::Client, expiry())?;
     write_ctl(dir, nodes.values())?;
@@ -408,18 +411,22 @@ impl Node {
         fs::rename(&new, &file).map_err(at(&file))
     }
 
-    /// Creates the node's folder.
+    /// Creates the node's folder. It gets its name last, because a folder with that name counts as a node.
     fn write(&self, dir: &Path, ca: &Authority) -> Result<()> {
-        let folder = dir.join(&self.name);
-        fill_new_directory(&folder, || {
-            create(&folder.join(SETTINGS_FILE), self.settings.as_bytes(), 0o600)?;
-            create(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
-            self.certify(dir, ca)
+        let (new, folder) = (dir.join("new-node"), dir.join(&self.name));
+        if new.exists() {
+            fs::remove_dir_all(&new).map_err(at(&new))?;
+        }
+        fill_new_directory(&new, || {
+            create(&new.join(SETTINGS_FILE), self.settings.as_bytes(), 0o600)?;
+            create(&new.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
+            self.certify(dir, &new, ca)?;
+            fs::rename(&new, &folder).map_err(at(&folder))
         })
     }
 
-    /// Issues the node's certificate, and copies it into the node's folder with its key and the CA's public files.
-    fn certify(&self, dir: &Path, ca: &Authority) -> Result<()> {
+    /// Issues the node's certificate, and copies it into `folder` with its key and the CA's public files.
+    fn certify(&self, dir: &Path, folder: &Path, ca: &Authority) -> Result<()> {
         let node = &self.config.node;
         let urls = [&node.advertise_client_url, &node.advertise_peer_url];
         let mut hosts = Vec::from(urls.map(|url| host(url).to_owned()));
@@ -429,7 +436,7 @@ impl Node {
             hosts.extend([domain.clone(), format!("*.{domain}")]);
         }
         let issued = ca.issue(&self.name, Holder::Node(&hosts), expiry())?;
-        let certs = dir.join(&self.name).join("certs");
+        let certs = folder.join("certs");
         let created = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -461,37 +468,4 @@ fn host(url: &str) -> &str {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_matches(['[', ']'])
-}
-
-/// Creates a directory that must not exist, and removes it again if `fill` fails.
-fn fill_new_directory(dir: &Path, fill: impl FnOnce() -> Result<()>) -> Result<()> {
-    let created = fs::DirBuilder::new().mode(0o700).create(dir);
-    created.map_err(at(dir))?;
-    // Ignore an error of the cleanup, because the original error is more useful.
-    fill().inspect_err(|_| _ = fs::remove_dir_all(dir))
-}
-
-/// Writes a file that may exist. It gets this mode, whatever the old one had.
-fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(at(path)(error)),
-        _ => create(path, bytes, mode),
-    }
-}
-
-/// Reads a TOML file in order to edit it. Only a comment can lose a character, since all values must be readable.
-fn read_text(path: &Path) -> io::Result<String> {
-    let text = holdfast_text::decode(&fs::read(path)?);
-    let values = text.lossy().parse::<toml::Table>();
-    let checked = values.map_or_else(|_| text.exact().map(drop), |it| text.check(&it.to_string()));
-    checked.map_err(io::Error::other)?;
-    Ok(text.lossy().to_owned())
-}
-
-/// Writes a file that must not exist.
-fn create(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let mut options = fs::File::options();
-    let file = options.write(true).create_new(true).mode(mode).open(path);
-    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-    written.map_err(at(path))
 }

@@ -34,7 +34,7 @@ pub fn prepare(args: &InitArgs, from: &str, warnings: &mut Vec<String>) -> Resul
             let folder = dir.join(&node.name);
             node.save_settings(&folder)?;
             // The node's folder must have the newest revocation list, and a certificate that is not revoked.
-            node.certify(dir, &ca)?;
+            node.certify(dir, &folder, &ca)?;
         }
         return Ok(former);
     }

@@ -177,6 +177,27 @@ fn wrong_input_is_explained_and_writes_nothing() {
 }
 
 #[test]
+fn a_killed_add_leaves_no_node_without_its_certificate() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.init(THREE);
+    // What an earlier kill has left.
+    fs::create_dir_all(desk.path("new-node/certs")).unwrap();
+    let mut command = holdfast_command();
+    command.args(["init", "prod", "--add", "c=10.0.0.4"]);
+    let mut init = command.current_dir(desk.0.path()).spawn().unwrap();
+    // No pause between the looks: the files are written within milliseconds.
+    while !desk.path("node-4").exists() && init.try_wait().unwrap().is_none() {
+        std::thread::yield_now();
+    }
+    init.kill().unwrap();
+    init.wait().unwrap();
+    let (config, _) = desk.node("node-4");
+    assert_eq!(config.node.name, "node-4");
+    assert!(!desk.path("new-node").exists());
+}
+
+#[test]
 fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
     let _shared = MACHINE.read();
     let desk = Desk::new();
